@@ -105,7 +105,7 @@ install_for_clusters() {
 
 install_for_tests() {
     install_cargo_tool cargo-nextest || true
-    install_packages node:nodejs php:php-cli ruby:ruby mkfs.ext4:e2fsprogs faketime:faketime || true
+    install_packages node:nodejs php:php-cli ruby:ruby mkfs.ext4:e2fsprogs faketime:faketime busybox:busybox || true
     unpack_servers "nginx nginx"
 }
 

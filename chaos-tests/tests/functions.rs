@@ -8,6 +8,7 @@ mod apps;
 mod cloning;
 mod closed;
 mod commands;
+mod compose;
 mod configuration;
 mod consequences;
 mod declared;

@@ -1,6 +1,7 @@
 """Writes an image that declares a port and a volume as `image.tar`, serves it as a registry, and runs its argument in a shell.
 
 There, REGISTRY is the registry's address, and `docker` is a stand-in without BuildKit that appends its arguments to the file `calls`.
+With the second argument `busybox`, the image has only that program, and declares nothing.
 """
 
 import hashlib
@@ -25,13 +26,28 @@ def add(kind: str, content: object) -> dict[str, object]:
     return {"mediaType": f"application/vnd.oci.image.{kind}", "digest": f"sha256:{digest}", "size": len(data)}
 
 
+def with_libraries(programs: list[str], *options: str) -> bytes:
+    libraries = set(re.findall(r"(/\S+) \(", subprocess.run(["ldd", *programs], check=False, capture_output=True, text=True).stdout))
+    return subprocess.check_output(["tar", "-ch", "--mtime=@1", *programs, *sorted(libraries), *options])
+
+
+def echo_server() -> tuple[bytes, dict[str, object]]:
+    files = with_libraries([shutil.copy(str(shutil.which("faulty")), "./app"), "/bin/sh"])
+    return files, {"Cmd": ["/app"], "Env": ["MODE=echo"], "ExposedPorts": {"8080/tcp": {}}, "Volumes": {"/data": {}}}
+
+
+def busybox() -> tuple[bytes, dict[str, object]]:
+    Path("box/bin").mkdir(parents=True)
+    program = shutil.copy(str(shutil.which("busybox")), Path("box").absolute())
+    subprocess.check_call([program, "--install", "box/bin"])
+    return with_libraries([program], "-C", "box", "bin"), {"Env": ["PATH=/bin"]}
+
+
 def write_image() -> str:
     """Returns the digest of its manifest."""
     BLOBS.mkdir(parents=True, exist_ok=True)
-    programs = [shutil.copy(str(shutil.which("faulty")), "./app"), "/bin/sh"]
-    libraries = set(re.findall(r"(/\S+) \(", subprocess.run(["ldd", *programs], check=False, capture_output=True, text=True).stdout))
-    layer = add("layer.v1.tar", subprocess.check_output(["tar", "-ch", "--mtime=@1", *programs, *sorted(libraries)]))
-    settings = {"Cmd": ["/app"], "Env": ["MODE=echo"], "ExposedPorts": {"8080/tcp": {}}, "Volumes": {"/data": {}}}
+    files, settings = busybox() if sys.argv[2:] == ["busybox"] else echo_server()
+    layer = add("layer.v1.tar", files)
     architecture = {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()]
     rootfs = {"type": "layers", "diff_ids": [layer["digest"]]}
     config = add("config.v1+json", {"architecture": architecture, "os": "linux", "config": settings, "rootfs": rootfs})

@@ -47,6 +47,8 @@ const MODELS: &str = "docs/guides/models.md";
 const WORKFLOWS: &str = "docs/guides/workflows.md";
 /// It needs `jupyterlab`, so its test is in `chaos-tests/interop/test_private_copies.py`.
 const PRIVATE_COPIES: &str = "docs/guides/private-copies.md";
+/// It needs images, so its test is in `compose`.
+pub(super) const COMPOSE: &str = "docs/guides/compose.md";
 const FIRST_WEEK: &str = "docs/guides/first-week.md";
 /// It starts a cluster of its own, so its test is in `local_cluster`.
 pub(crate) const LOCAL_CLUSTER: &str = "docs/guides/local-cluster.md";
@@ -69,6 +71,7 @@ fn every_guide_has_a_test() {
         MODELS,
         WORKFLOWS,
         PRIVATE_COPIES,
+        COMPOSE,
     ]);
     assert_eq!(pages, tested.map(str::to_owned).collect());
 }

@@ -88,8 +88,8 @@ impl Owners {
 
 impl Deployment {
     pub(crate) fn of_spec(packed: Packed, before: Option<Function>) -> Deployment {
-        let Packed { name, spec, packages, dir } = packed;
-        let secrets = Secrets::of_project(dir, &name);
+        let Packed { name, spec, packages, dir, composed } = packed;
+        let secrets = Secrets::of_project(dir, &name, composed);
         Deployment { packages, secrets, ..Deployment::new(name, Origin::Spec(Box::new(spec)), before) }
     }
 
@@ -190,6 +190,7 @@ impl Deployment {
                 }
                 self.kept.apply(client, name, spec).await?;
                 self.secrets.create_missing(ticket, spec, self.before.as_ref()).await?;
+                self.secrets.update(ticket, &allowing, name, spec, self.before.as_ref()).await?;
                 crate::unknown::warn_of_reset(client);
                 let options = put_options(client, self.options, self.cloning.as_ref()).await?;
                 let put =
@@ -228,7 +229,7 @@ impl Deployed {
     /// Waits until its version serves, and its workers run.
     pub(crate) async fn wait(&self, context: &Context) -> Result<Function, Failure> {
         let app = self.wait_for_app(context).await?;
-        wait::for_workers(context, &app).await.map(|()| app)
+        wait::for_parts(context, &app).await.map(|()| app)
     }
 }
 
@@ -249,5 +250,6 @@ async fn put_options(
 }
 
 fn packages_of(spec: &FunctionSpec) -> impl Iterator<Item = &String> {
-    spec.package.iter().chain(spec.accessories.values().flat_map(|accessory| &accessory.package))
+    let of_accessories = spec.accessories.values().flat_map(|it| [&it.package, &it.container.files]);
+    [&spec.package, &spec.container.files].into_iter().chain(of_accessories).flatten()
 }

@@ -51,6 +51,12 @@ pub(super) struct Arguments {
 
 #[derive(clap::Args, Default)]
 struct Options {
+    /// Read this Compose file, relative to DIR. Can be repeated, as with Compose
+    #[arg(short = 'f', long = "file", value_name = "FILE")]
+    compose_files: Vec<String>,
+    /// Resolve the tags of a Compose file's images again, also those of databases
+    #[arg(long)]
+    pull: bool,
     /// Deploy `[environments.NAME]` of function.toml as a function of its own, instead of production
     #[arg(long, value_name = "NAME")]
     environment: Option<String>,
@@ -106,9 +112,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 }
 
 async fn deploy_and_report(context: &Context, dir: &Path, options: &Options) -> Result<(), Failure> {
-    let dir = project::locate(&project::folder(dir)?)?;
+    let dir = project::folder(dir)?;
+    let dir = if options.compose_files.is_empty() { project::locate(&dir)? } else { dir };
     let Some(deployed) = deploy_project(context, &dir, options).await? else { return Ok(()) };
     address::announce(&context.client, &deployed).await;
+    address::announce_accessories(&context.client, &deployed).await;
     checks::run(&context.client, &dir, &deployed).await;
     if context.access.lacks_key {
         note("for the next commands, set MUSTER_KEY to your API key:");
@@ -204,7 +212,7 @@ async fn finish(
         accessories: accessories::declared(name, spec).collect(),
         spec: spec.clone(),
     };
-    if let Err(failure) = wait::for_workers(context, &app).await {
+    if let Err(failure) = wait::for_parts(context, &app).await {
         address::announce(client, &shown).await;
         return Err(failure);
     }
@@ -216,15 +224,18 @@ impl Options {
         let path = if self.environment.is_some() || self.promoted_from.is_some() {
             function_file::locate(Some(dir))?
         } else {
-            project::ensure_function_file(dir)?
+            project::ensure_function_file_with(dir, &self.compose_files)?
         };
-        let production = function_file::read(&path, false)?;
+        let production = function_file::read_with(&path, false, &self.compose_files)?;
         let source = self.promoted_from.as_ref().map(|name| production.in_environment(name)).transpose()?;
         let app = production.name.clone();
-        let file = match &self.environment {
+        let mut file = match &self.environment {
             Some(name) => isolation::environment(&production, name)?,
             None => production,
         };
+        if self.pull {
+            accessories::resolve_tags_again(&mut file.spec);
+        }
         Ok(Files { app, file, source })
     }
 

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let dir = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: compose_model DIR")?);
-    let model =
-        muster_project::compose::load(&muster_project::folder(&dir)?)?.ok_or("there is no Compose file")?;
+    let model = muster_project::compose::load(&muster_project::folder(&dir)?, &[])?
+        .ok_or("there is no Compose file")?;
     let mut services = model.document["services"].as_object().cloned().unwrap_or_default();
     services.retain(|name, _| !model.inactive.contains(name));
     println!("{}", serde_json::Value::from(services));

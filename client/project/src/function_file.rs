@@ -1,6 +1,7 @@
 //! Function files: a function's name and spec, as TOML or JSON.
 
 mod accessories;
+mod composed;
 mod environments;
 mod given;
 mod own_keys;
@@ -9,6 +10,7 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use muster_api::{FunctionSpec, VolumeSpec};
 use muster_core::ids::FunctionName;
@@ -45,7 +47,12 @@ pub struct FunctionFile {
     /// The variables that [environments and previews](../guides/environments.md#what-a-copy-inherits) inherit, such as
     /// `["LOG_LEVEL"]`. Only the file has this key.
     pub shared_env: BTreeSet<String>,
+    /// For a file that [adds to a Compose file](../guides/compose.md): `compose.app` is the service that has the project's name, and
+    /// `compose.files` are the files, as for `-f`. Only the file has this key.
+    compose: Option<crate::detect::ComposeSettings>,
     pub spec: FunctionSpec,
+    /// Set if it adds to a Compose file.
+    pub composed: Option<Arc<crate::Composed>>,
     /// For each accessory that has `dockerfile` or `image_archive`.
     pub sources: BTreeMap<String, Source>,
     /// The one of `environments` whose keys it has.
@@ -83,10 +90,26 @@ pub fn locate(argument: Option<&Path>) -> Result<PathBuf, Failure> {
 /// Reads a function file; `-` is TOML from standard input. Errors name the file and, where possible, the field and its
 /// line. With `source_follows`, the file may omit both `image` and `command`.
 pub fn read(path: &Path, source_follows: bool) -> Result<FunctionFile, Failure> {
+    read_with(path, source_follows, &[])
+}
+
+/// The same with the Compose files of `-f`.
+pub fn read_with(
+    path: &Path,
+    source_follows: bool,
+    compose_files: &[String],
+) -> Result<FunctionFile, Failure> {
     let is_json = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
-    let file = file::read(path, |text| {
-        Ok(FunctionFile { shown: file::shown(path), text: text.to_owned(), ..parse(text, is_json)? })
-    })?;
+    let own = file::read(path, |text| Ok(text.to_owned()))?;
+    let extended = if path.ends_with(NAME) {
+        composed::extend(path, &own, source_follows, compose_files)?
+    } else {
+        None
+    };
+    let (text, composed) = extended.map_or((own, None), |(text, composed)| (text, Some(Arc::new(composed))));
+    let shown = file::shown(path);
+    let parsed = parse(&text, is_json).map_err(|why| Failure::Usage(format!("in {shown}{why}")))?;
+    let file = FunctionFile { shown, text, ..parsed }.with_composed(composed);
     if !source_follows {
         file.check_source()?;
     }
@@ -117,14 +140,14 @@ impl FunctionFile {
     pub fn location_of(&self, field: &str) -> Option<String> {
         let own = self.environment.as_ref().filter(|name| self.sets(name, field, None));
         let field = own.map_or_else(|| field.to_owned(), |name| format!("environments.{name}.{field}"));
-        let (line, text) = line_of(&self.text, &field)?;
+        let (line, text) = line_of(self.text(), &field)?;
         Some(format!("{}, line {line}: {text}", self.shown))
     }
 }
 
 /// The caller appends the error text to "in FILE".
 pub fn parse(text: &str, is_json: bool) -> Result<FunctionFile, String> {
-    checked(if is_json { file::from_json(text)? } else { file::from_toml(text, |_| ())? })
+    checked(if is_json { file::from_json(text)? } else { file::from_toml(text, composed::hoist)? })
 }
 
 fn checked(mut file: FunctionFile) -> Result<FunctionFile, String> {
@@ -194,14 +217,23 @@ struct FileKeys {
 }
 
 impl OwnKeys for FileKeys {
-    const KEYS: &'static [&'static str] =
-        &["name", "accessories", "build", "dockerfile", "environments", "interpreters", "shared_env"];
+    const KEYS: &'static [&'static str] = &[
+        "name",
+        "accessories",
+        "build",
+        "compose",
+        "dockerfile",
+        "environments",
+        "interpreters",
+        "shared_env",
+    ];
 
     fn read<'de, A: MapAccess<'de>>(&mut self, key: &str, map: &mut A) -> Result<(), A::Error> {
         match key {
             "name" => self.name = Some(map.next_value()?),
             "accessories" => self.accessories = map.next_value()?,
             "build" => self.file.build = Some(map.next_value()?),
+            "compose" => self.file.compose = Some(map.next_value()?),
             "dockerfile" => self.file.dockerfile = Some(map.next_value()?),
             "environments" => self.file.environments = map.next_value()?,
             "shared_env" => self.file.shared_env = map.next_value()?,

@@ -5,7 +5,7 @@
 //! `platform`, if their `inputs` have changed. `files` has an `entry` for what `walk` lists, unless it is `ignored`. [`layer`] checks
 //! their `sizes` and packs the dependencies apart, a large [`package`] in `parts`. `warnings` names what is probably a mistake.
 //! `interpreters` chooses Python and Node. `credentials` and `secret_variables` keep logins and secrets out of the package. `site`
-//! checks what a static site would publish. A function that is an [`image`] is built by Docker instead. [`compose`] reads Compose files.
+//! checks what a static site would publish. A function that is an [`image`] is built by Docker instead, and may have [`mounts`]. [`compose`] reads Compose files.
 
 pub mod chosen_name;
 mod commands;
@@ -25,6 +25,7 @@ pub mod image;
 mod inputs;
 mod interpreters;
 pub mod layer;
+pub mod mounts;
 mod node;
 pub mod package;
 mod parts;
@@ -54,7 +55,7 @@ use std::path::{Path, PathBuf};
 
 use muster_api::{FunctionSpec, Platform};
 
-pub use detect::{declared_secret, django_entry, locate, passwords_for_copy};
+pub use detect::{Composed, compose_beside, django_entry, locate};
 pub use failure::Failure;
 pub use files::Files;
 #[cfg(target_os = "linux")]
@@ -149,13 +150,18 @@ impl Project {
     }
 }
 
-/// The path of a folder's function file, which is written if it is missing, or if it follows a Compose file that has changed.
+/// The path of a folder's function file, which is written if it is missing.
 pub fn ensure_function_file(dir: &Path) -> Result<PathBuf, Failure> {
+    ensure_function_file_with(dir, &[])
+}
+
+/// The same with the Compose files of `-f`.
+pub fn ensure_function_file_with(dir: &Path, compose_files: &[String]) -> Result<PathBuf, Failure> {
     let file = dir.join(FUNCTION_FILE);
     if file.symlink_metadata().is_err() {
-        detect::write_function_file(dir, &file)?;
+        detect::write_function_file(dir, &file, compose_files)?;
     }
-    detect::refresh(dir, &file)?;
+    detect::upgrade(dir, &file)?;
     Ok(file)
 }
 

@@ -5,7 +5,9 @@ mod images;
 
 use std::time::{Duration, Instant};
 
-use muster_client::api::{Function, FunctionSpec};
+use muster_client::api::{Function, FunctionSpec, Restart};
+use muster_client::{Client, List};
+use muster_core::functions::REVISION;
 
 pub(crate) use images::{Images, prepare};
 
@@ -13,7 +15,7 @@ use super::slow_start;
 use super::wait::{MARGIN, unobserved};
 use super::workers::name_of;
 use crate::context::Context;
-use crate::failure::Failure;
+use crate::failure::{ErrorContext, Failure};
 use crate::output::note;
 
 const POLL: Duration = Duration::from_millis(100);
@@ -23,6 +25,59 @@ const LOG_LINES: usize = 15;
 /// The names of the functions that run an app's accessories.
 pub(crate) fn declared<'a>(app: &'a str, spec: &'a FunctionSpec) -> impl Iterator<Item = String> + 'a {
     spec.accessories.keys().map(move |key| name_of(app, key))
+}
+
+/// Another revision makes the cluster ask the registry.
+pub(crate) fn resolve_tags_again(spec: &mut FunctionSpec) {
+    let revision = jiff::Timestamp::now().to_string();
+    for accessory in spec.accessories.values_mut().filter(|accessory| accessory.image.is_some()) {
+        accessory.revision = Some(revision.clone());
+    }
+    spec.annotations.insert(REVISION.to_owned(), revision);
+}
+
+/// Waits until each accessory has been ready with its present version, or has completed.
+pub(super) async fn wait_for_all(context: &Context, app: &Function) -> Result<(), Failure> {
+    let client = &context.client;
+    for name in declared(&app.name, &app.spec) {
+        let mut began = Instant::now();
+        let mut reported = None;
+        loop {
+            let found =
+                client.function(&name).await.map_err(|error| unobserved(&app.name, app.version, error))?;
+            let newest = client
+                .page(&List::versions(&name), Some(1), None)
+                .await
+                .doing(format_args!("look at `{name}`"))?;
+            let runs_once = found.spec.stack.as_ref().is_some_and(|stack| stack.restart == Restart::No);
+            if found.health == "completed" || !runs_once && newest.items.iter().any(|version| version.worked)
+            {
+                break;
+            }
+            let is_at_work =
+                found.waits_for.is_some() || found.instances.launching + found.instances.ready > 0;
+            if is_at_work && found.last_failure.is_none() && context.timeout.is_none() {
+                began = Instant::now();
+            }
+            let within =
+                context.timeout.unwrap_or(Duration::from_millis(found.spec.startup_timeout_ms) + MARGIN);
+            let why = found.last_failure.or(found.blocked);
+            if ["release_failed", "crash_loop"].contains(&found.health.as_str()) || began.elapsed() >= within
+            {
+                let why = why.unwrap_or_else(|| "it is not ready".to_owned());
+                let output = slow_start::last_output(client, &name, LOG_LINES).await.unwrap_or_default();
+                let lines =
+                    [vec![format!("`{}` is deployed, but `{name}` does not run: {why}", app.name)], output];
+                return Err(Failure::failed(lines.concat().join("\n  ")));
+            }
+            if let Some(why) = why.as_ref().filter(|why| reported.as_ref() != Some(*why)) {
+                note(&format!("`{name}` is not ready yet: {why}"));
+            }
+            reported = why;
+            tokio::time::sleep(2 * POLL).await;
+        }
+    }
+    Ok(())
 }
 
 /// Waits until the cluster lets this version of an app start, which it does once each accessory has been ready.
@@ -46,7 +101,7 @@ pub(super) async fn wait(
         let why =
             last_failure.or(blocked).unwrap_or_else(|| format!("its accessory `{accessory}` is starting"));
         let is_late = began.elapsed() >= within
-            && (context.timeout.is_some() || !slow_start::goes_on(&context.client, &accessory).await);
+            && (context.timeout.is_some() || !is_at_work(&context.client, &accessory).await);
         if health == "release_failed" || is_late {
             let mut lines = vec![format!("version {version} of `{app}` has not started: {why}")];
             let what = if spec.is_worker() { "the worker stays at" } else { "invocations go to" };
@@ -67,4 +122,12 @@ pub(super) async fn wait(
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// One that runs once is ready while it works.
+async fn is_at_work(client: &Client, accessory: &str) -> bool {
+    let runs = |it: Function| {
+        it.instances.ready > 0 && it.spec.stack.is_some_and(|stack| stack.restart == Restart::No)
+    };
+    slow_start::goes_on(client, accessory).await || client.function(accessory).await.is_ok_and(runs)
 }

@@ -80,7 +80,10 @@ pub(crate) async fn complete(
         let obstacle = obstacle(spec, given, before, has_aliases);
         let is_off = given.volumes && spec.volumes.is_empty();
         let present = before.map(|function| function.spec.volumes.as_slice()).unwrap_or_default();
+        let listed = spec.volumes.clone();
         add_volumes(name, &facts, &mut spec.volumes, if is_off { &[] } else { present }, obstacle);
+        let known: Vec<_> = listed.iter().chain(present).collect();
+        crate::project::image::keep_apart(".", spec.stack.as_ref(), &mut spec.volumes, &known);
         if spec.has_local_volumes() && !given.max && spec.tenants.is_none() {
             spec.scaling.max = spec.scaling.min.max(1);
         }

@@ -1,9 +1,12 @@
-//! Creates the missing secrets of a function and its accessories, with the values in its Compose file or with random ones.
+//! Gives the secrets of a function and its accessories the values in its Compose file, and missing ones random values.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use muster_client::Client;
 use muster_client::api::{Function, FunctionSpec};
+use muster_project::Composed;
 use muster_project::random_secrets::{is_random, value_for};
 
 use crate::failure::{ErrorContext, Failure};
@@ -14,6 +17,8 @@ use crate::ticket::{Ticket, patiently};
 #[derive(Default)]
 pub(crate) struct Secrets {
     dir: PathBuf,
+    /// Set if the function file adds to a Compose file.
+    composed: Option<Arc<Composed>>,
     /// The name of production.
     pub(crate) app: String,
     /// Those of a copy, by the names of their secrets.
@@ -30,19 +35,18 @@ pub(super) struct NewSecret {
 }
 
 impl Secrets {
-    pub(super) fn of_project(dir: PathBuf, app: &str) -> Secrets {
-        Secrets { dir, app: app.to_owned(), ..Secrets::default() }
+    pub(super) fn of_project(dir: PathBuf, app: &str, composed: Option<Arc<Composed>>) -> Secrets {
+        Secrets { dir, composed, app: app.to_owned(), ..Secrets::default() }
     }
 
-    /// A secret that exists keeps its value, because a database keeps the password with which it was created. `deployed` is the
-    /// function that `spec` replaces.
+    /// `deployed` is the function that `spec` replaces.
     pub(super) async fn missing(
         &self,
         ticket: &Ticket,
         spec: &FunctionSpec,
         deployed: Option<&Function>,
     ) -> Result<Vec<NewSecret>, Failure> {
-        let has_compose = muster_project::compose::file_in(&self.dir).is_some();
+        let has_compose = self.composed.is_some() || muster_project::compose::file_in(&self.dir).is_some();
         let mut named = named_in(spec);
         named.retain(|name, _| has_compose || is_random(name));
         // A function gets the secrets of its owner.
@@ -57,7 +61,10 @@ impl Secrets {
             listed => listed.doing("list the secrets")?,
         };
         named.retain(|name, _| present.iter().all(|secret| secret.name != **name));
-        named.into_iter().filter_map(|(name, variable)| self.make(name, variable).transpose()).collect()
+        let beside = || muster_project::compose_beside(&self.dir, &self.app).map(Arc::new);
+        let composed = if named.is_empty() { None } else { self.composed.clone().or_else(beside) };
+        let made = named.into_iter().map(|(name, variable)| self.make(name, variable, composed.as_deref()));
+        made.filter_map(Result::transpose).collect()
     }
 
     /// It looks again which are missing, because another deployment may have created some since the plan.
@@ -86,15 +93,70 @@ impl Secrets {
         Ok(())
     }
 
+    /// Gives the secrets that exist the values that the Compose file has now. `allowing` has the user's consent.
+    pub(super) async fn update(
+        &self,
+        ticket: &Ticket,
+        allowing: &Client,
+        name: &str,
+        spec: &FunctionSpec,
+        deployed: Option<&Function>,
+    ) -> Result<(), Failure> {
+        let Some(composed) = &self.composed else { return Ok(()) };
+        let named = named_in(spec);
+        // A copy changes no secret that it shares with production.
+        let values = if name == self.app { &composed.secrets } else { &self.passwords };
+        let values = values.iter().filter(|(name, _)| named.contains_key(name));
+        let mut texts = BTreeMap::new();
+        let mut binaries = Vec::new();
+        for (name, value) in values {
+            match String::from_utf8(value.clone()) {
+                Ok(text) => drop(texts.insert(name.clone(), text)),
+                Err(_) => binaries.push((name, value)),
+            }
+        }
+        if texts.is_empty() && binaries.is_empty() {
+            return Ok(());
+        }
+        if let Some((function, _)) =
+            deployed.zip(ticket.account.as_ref()).filter(|(it, caller)| it.owner != **caller)
+        {
+            let Function { name, owner, .. } = function;
+            return Err(Failure::failed(format!(
+                "the Compose file has values for secrets of `{name}`, which only its owner `{owner}` can set: add `--as {owner}`"
+            )));
+        }
+        // Release 1.2 has kept a secret's first value, and told users to set later ones themselves.
+        let meant = deployed.filter(|it| it.spec.stack.is_some()).map(|it| it.name.as_str());
+        let imported = patiently(|| allowing.import_secrets(&texts, meant)).await.inspect_err(|error| {
+            if error.status() == Some(409) && meant.is_none() {
+                note("the Compose file has other values than the cluster: to keep a secret's value, name it in `secret_env` of function.toml");
+            }
+        });
+        for name in imported.changing("set the secrets of the Compose file")?.replaced {
+            note(&format!("the secret `{name}` has its new value from the Compose file"));
+        }
+        for (name, value) in binaries {
+            let set = patiently(|| allowing.set_secret(name, value.clone())).await;
+            set.changing(format_args!("set secret `{name}`"))?;
+        }
+        Ok(())
+    }
+
     /// `None` if only the user knows its value.
-    fn make(&self, name: &str, variable: Option<&String>) -> Result<Option<NewSecret>, Failure> {
+    fn make(
+        &self,
+        name: &str,
+        variable: Option<&String>,
+        composed: Option<&Composed>,
+    ) -> Result<Option<NewSecret>, Failure> {
         let secret =
             |value, origin: &str| Some(NewSecret { name: name.to_owned(), value, origin: origin.to_owned() });
         if let Some(value) = self.passwords.get(name) {
             return Ok(secret(value.clone(), "a password of its own"));
         }
-        if let Some(value) = muster_project::declared_secret(&self.dir, &self.app, name) {
-            return Ok(secret(value, "its value in the Compose file"));
+        if let Some(value) = composed.and_then(|composed| composed.secrets.get(name)) {
+            return Ok(secret(value.clone(), "its value in the Compose file"));
         }
         let Some(variable) = variable else { return Ok(None) };
         if !is_random(name) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use muster_client::Client;
 use muster_client::api::{Function, FunctionSpec, ImageFacts, Platform};
@@ -11,7 +12,7 @@ use super::{commit, image};
 use crate::failure::{ErrorContext, Failure};
 use crate::function_file::FunctionFile;
 use crate::project::package::{PackageFile, Upload};
-use crate::project::{self, Project};
+use crate::project::{self, Composed, Project};
 
 /// Code that is built and packed, but not uploaded.
 pub(crate) struct Packed {
@@ -21,6 +22,7 @@ pub(crate) struct Packed {
     pub(crate) packages: Vec<Upload>,
     /// The directory of its function file.
     pub(crate) dir: PathBuf,
+    pub(crate) composed: Option<Arc<Composed>>,
 }
 
 /// A package or an image that was built elsewhere.
@@ -44,6 +46,7 @@ impl Packed {
             file.spec.commit = commit::of(dir).await;
         }
         let given = image::Given::of(&file);
+        let composed = file.composed.clone();
         let project = Project::build_file(dir, file, Some(nodes.clone())).await?;
         project.warn();
         let Project { name, mut spec, files, has_local_image, .. } = project;
@@ -65,7 +68,7 @@ impl Packed {
             let before = image::deployed(client, &name).await?;
             image::complete(client, &name, &mut spec, given, facts, before.as_ref()).await?;
         }
-        Ok(Packed { name, spec, packages, dir: dir.to_owned() })
+        Ok(Packed { name, spec, packages, dir: dir.to_owned(), composed })
     }
 
     /// Builds none of the function's own code. Without an `archive`, it keeps the package of `before`, which it replaces.
@@ -91,7 +94,13 @@ impl Packed {
         image::complete(client, &file.name, &mut file.spec, given, facts, before).await?;
         let mut packages = accessories::prepare(client, dir, &mut file, images).await?;
         packages.extend(own);
-        Ok(Packed { name: file.name, spec: file.spec, packages, dir: dir.to_owned() })
+        Ok(Packed {
+            name: file.name,
+            spec: file.spec,
+            packages,
+            dir: dir.to_owned(),
+            composed: file.composed,
+        })
     }
 }
 

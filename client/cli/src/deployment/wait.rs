@@ -16,10 +16,14 @@ pub(super) const MARGIN: Duration = Duration::from_secs(30);
 /// Waits until the version of `function` serves, and its workers run.
 pub(crate) async fn for_app(context: &Context, function: &Function) -> Result<Function, Failure> {
     let app = for_one(context, function, false).await?;
-    for_workers(context, &app).await.map(|()| app)
+    for_parts(context, &app).await.map(|()| app)
 }
 
-pub(crate) async fn for_workers(context: &Context, app: &Function) -> Result<(), Failure> {
+/// Waits for the workers, and for the accessories that the app has not waited for.
+pub(crate) async fn for_parts(context: &Context, app: &Function) -> Result<(), Failure> {
+    if app.spec.stack.is_some() {
+        accessories::wait_for_all(context, app).await?;
+    }
     for name in workers::declared(&app.name, &app.spec) {
         let worker = context.client.function(&name).await.doing(format_args!("look at worker `{name}`"))?;
         let failed = |_: &Failure| note(&format!("`{}` stays deployed, although a worker fails", app.name));

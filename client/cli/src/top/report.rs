@@ -97,7 +97,8 @@ impl Report {
         };
         let mut functions: Vec<FunctionRow> = functions.into_iter().map(row).collect();
         functions.sort_by(|one, other| {
-            let key = |row: &FunctionRow| (row.health != "ok", row.waiting > 0);
+            let key =
+                |row: &FunctionRow| (!["ok", "completed"].contains(&row.health.as_str()), row.waiting > 0);
             let by_calls = other.calls_per_second.total_cmp(&one.calls_per_second);
             key(other).cmp(&key(one)).then(by_calls).then_with(|| one.name.cmp(&other.name))
         });

@@ -95,7 +95,11 @@ fn lines(report: &Report, width: usize, height: Option<usize>) -> Vec<Line> {
         "{lead}  {ready} of {} nodes ready  {calls:.1} requests/s  {waiting} waiting",
         report.nodes.len(),
     );
-    let failing = report.functions.iter().map(|function| function.health != "ok").collect();
+    let failing = report
+        .functions
+        .iter()
+        .map(|function| !["ok", "completed"].contains(&function.health.as_str()))
+        .collect();
     let is_down = |row: &NodeRow| row.node.condition != "ready" || row.calls_per_second.is_none();
     let not_ready = report.nodes.iter().map(is_down).collect();
     let sections: [(Table, Vec<bool>); 4] = [

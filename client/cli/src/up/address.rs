@@ -68,6 +68,19 @@ pub(super) async fn announce(client: &Client, deployed: &DeployedFunction) {
     }
 }
 
+/// Names the host of each accessory that has one.
+pub(super) async fn announce_accessories(client: &Client, deployed: &DeployedFunction) {
+    for (key, _) in deployed.spec.accessories.iter().filter(|(_, accessory)| accessory.publish.is_some()) {
+        let name = format!("{}-{key}", deployed.name);
+        let Ok(function) = client.function(&name).await else { continue };
+        let url = function
+            .url
+            .map_or_else(|| format!("{}/function/{name}/", client.node()), |url| as_reached(client, url));
+        let who = if function.spec.public { "everyone" } else { "those who manage the app" };
+        note(&format!("`{name}` is served at {url} to {who}"));
+    }
+}
+
 fn announce_tenants(spec: &FunctionSpec) {
     note(if needs_tenant_header(spec) {
         "  each request needs an API key, and names its tenant in the header `Muster-Tenant`"

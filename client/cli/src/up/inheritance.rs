@@ -35,14 +35,22 @@ pub(super) fn find(dir: &Path, file: &mut FunctionFile) -> Result<Vec<Variable>,
     let leads_to_own = |_: &String, value: &str| {
         let is_own_file =
             value.strip_prefix(SECRETS_DIR).is_some_and(|secret| is_made_for(&file.name, secret));
-        value.is_empty() || is_own_file || names_accessory(spec, value)
+        // The mount is judged instead.
+        let mut containers = spec.accessories.values().map(|it| &it.container).chain([&spec.container]);
+        let is_mounted = containers.any(|container| container.mounts.contains_key(value));
+        value.is_empty() || is_own_file || is_mounted || names_accessory(spec, value)
+    };
+    let is_own_mount = |_: &String, source: &str| {
+        source.strip_prefix(SECRETS_DIR).is_none_or(|it| is_made_for(&file.name, it))
     };
     // These have been replaced, or are the address of an accessory.
     let is_own_secret = |_: &String, secret: &str| is_random(secret) || is_of_compose(secret);
     let given = Given::of(spec).env;
     add("env".to_owned(), &spec.env, &|name, value| given.contains(name) || leads_to_own(name, value));
     add("secret_env".to_owned(), &spec.secret_env, &is_own_secret);
+    add("container.mounts".to_owned(), &spec.container.mounts, &is_own_mount);
     for (key, accessory) in &spec.accessories {
+        add(format!("accessories.{key}.container.mounts"), &accessory.container.mounts, &is_own_mount);
         add(format!("accessories.{key}.env"), &accessory.env, &leads_to_own);
         add(format!("accessories.{key}.secret_env"), &accessory.secret_env, &is_own_secret);
     }
@@ -93,9 +101,10 @@ fn names_accessory(spec: &FunctionSpec, value: &str) -> bool {
     let with_port = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
     let host = with_port.map_or(address, |(host, _)| host);
     let host = host.strip_suffix(".internal").unwrap_or(host);
-    let mut names =
-        spec.accessories.iter().flat_map(|(key, accessory)| accessory.aliases.iter().chain([key]));
-    names.any(|name| name.eq_ignore_ascii_case(host))
+    let names = spec.accessories.iter().flat_map(|(key, accessory)| accessory.aliases.iter().chain([key]));
+    names
+        .chain(spec.stack.iter().flat_map(|stack| &stack.aliases))
+        .any(|name| name.eq_ignore_ascii_case(host))
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub(super) fn environment(production: &FunctionFile, name: &str) -> Result<Funct
 
 /// Removes `keys`, unless `is_told` for one. Returns what it has removed.
 ///
-/// A secret file stays if a variable has its path, because [`inheritance`](super::inheritance) judges that variable.
+/// A secret file stays if a variable or a mount has its path, because [`inheritance`](super::inheritance) judges that.
 pub(super) fn withhold<'k>(
     file: &mut FunctionFile,
     keys: impl IntoIterator<Item = &'k &'k str>,
@@ -45,14 +45,15 @@ pub(super) fn withhold<'k>(
     let mut removed = Vec::new();
     for (key, accessory) in &mut file.spec.accessories {
         let key = format!("accessories.{key}.secrets");
-        let is_named = |secret: &String| own_secrets::has_path(&accessory.env, secret);
+        let is_named = |secret: &String| own_secrets::has_path(&accessory.env, &accessory.container, secret);
         if !is_told(&key) && !accessory.secrets.iter().all(is_named) {
             accessory.secrets.retain(is_named);
             removed.push(format!("`{key}`"));
         }
     }
     let spec = &mut file.spec;
-    let named: Vec<String> = spec.secrets.extract_if(.., |it| own_secrets::has_path(&spec.env, it)).collect();
+    let named: Vec<String> =
+        spec.secrets.extract_if(.., |it| own_secrets::has_path(&spec.env, &spec.container, it)).collect();
     let had_webhook = spec.webhook.is_some();
     removed.extend(remove(spec, keys.into_iter().copied().filter(|key| !is_told(key))));
     spec.secrets.extend(named);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use muster_client::api::FunctionSpec;
+use muster_client::api::{Container, FunctionSpec};
 use muster_project::random_secrets::{compose_name_in, is_of_compose, is_random, name_for, name_in};
 
 use crate::deployment::secrets::named_in;
@@ -15,9 +15,9 @@ pub(super) const SECRETS_DIR: &str = "/run/secrets/";
 /// The value of each secret that a copy needs, by its name.
 pub(super) type Values = BTreeMap<String, Vec<u8>>;
 
-/// Whether one of the variables has the path of this secret's file.
-pub(super) fn has_path(env: &BTreeMap<String, String>, secret: &str) -> bool {
-    env.values().any(|value| value.strip_prefix(SECRETS_DIR) == Some(secret))
+/// Whether one of the variables or mounts has the path of this secret's file.
+pub(super) fn has_path(env: &BTreeMap<String, String>, container: &Container, secret: &str) -> bool {
+    env.values().chain(container.mounts.values()).any(|value| value.strip_prefix(SECRETS_DIR) == Some(secret))
 }
 
 /// Replaces the random keys, so that a cookie of one function is not valid for the other, and the secrets of accessories, which
@@ -68,7 +68,9 @@ pub(super) fn replace_compose_passwords(
         return Ok(Values::new());
     };
     let original = if app.starts_with(first_name) { app } else { first_name };
-    let mut declared = muster_project::passwords_for_copy(dir, original, &file.name);
+    let composed =
+        file.composed.clone().or_else(|| muster_project::compose_beside(dir, original).map(Into::into));
+    let mut declared = composed.map(|composed| composed.passwords_for_copy(&file.name));
     let mut values = Values::new();
     for secret in &inherited {
         let own = compose_name_in(&file.name, app, secret);
@@ -91,22 +93,27 @@ pub(super) fn replace_compose_passwords(
 
 /// The secrets whose variables `shared_env` lists.
 fn shared_secrets(file: &FunctionFile) -> BTreeSet<String> {
-    let accessories = file.spec.accessories.values().flat_map(|it| it.env.iter().chain(&it.secret_env));
-    let variables = file.spec.env.iter().chain(&file.spec.secret_env).chain(accessories);
+    let spec = &file.spec;
+    let accessories =
+        spec.accessories.values().flat_map(|it| [&it.env, &it.secret_env, &it.container.mounts]);
+    let variables =
+        [&spec.env, &spec.secret_env, &spec.container.mounts].into_iter().chain(accessories).flatten();
     let shared = variables.filter(|(variable, _)| file.shared_env.contains(*variable));
     shared.map(|(_, value)| value.trim_start_matches(SECRETS_DIR).to_owned()).collect()
 }
 
 fn rename(spec: &mut FunctionSpec, from: &str, to: &str) {
+    let accessories = spec.accessories.values_mut();
     let accessories =
-        spec.accessories.values_mut().map(|it| (&mut it.env, &mut it.secret_env, &mut it.secrets));
-    for (env, secret_env, files) in
-        accessories.chain([(&mut spec.env, &mut spec.secret_env, &mut spec.secrets)])
+        accessories.map(|it| (&mut it.env, &mut it.container, &mut it.secret_env, &mut it.secrets));
+    for (env, container, secret_env, files) in
+        accessories.chain([(&mut spec.env, &mut spec.container, &mut spec.secret_env, &mut spec.secrets)])
     {
         for secret in secret_env.values_mut().chain(files).filter(|secret| *secret == from) {
             to.clone_into(secret);
         }
-        for path in env.values_mut().filter(|value| value.strip_prefix(SECRETS_DIR) == Some(from)) {
+        let paths = env.values_mut().chain(container.mounts.values_mut());
+        for path in paths.filter(|value| value.strip_prefix(SECRETS_DIR) == Some(from)) {
             *path = format!("{SECRETS_DIR}{to}");
         }
     }

@@ -169,7 +169,8 @@ impl Preview {
 
 /// Whether it has secret files or services, which may lead to a database or queue. A variable decides about a file that it names.
 fn has_lists(spec: &FunctionSpec) -> bool {
-    !spec.services.is_empty() || spec.secrets.iter().any(|secret| !own_secrets::has_path(&spec.env, secret))
+    !spec.services.is_empty()
+        || spec.secrets.iter().any(|secret| !own_secrets::has_path(&spec.env, &spec.container, secret))
 }
 
 /// The value of a key such as `accessories.db.env`.

@@ -81,5 +81,5 @@ pub(super) async fn pack(
     if source.build.is_some() && (source.build != file.build || ran.spec.env != spec.env) {
         note(&format!("  `build` does not run again, so its output has the variables of `{from}`"));
     }
-    Ok(Packed { name: file.name, spec, packages, dir: dir.to_owned() })
+    Ok(Packed { name: file.name, spec, packages, dir: dir.to_owned(), composed: file.composed })
 }

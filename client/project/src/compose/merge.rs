@@ -37,3 +37,10 @@ pub(super) fn remove(value: &mut Value, keys: &[String]) {
         table.remove(last);
     }
 }
+
+/// Of several mounts with one target, the last one counts.
+pub(super) fn without_repeats(mounts: Value) -> Value {
+    let mut kept = Value::Array(Vec::new());
+    merge(&mut kept, mounts, "volumes");
+    kept
+}

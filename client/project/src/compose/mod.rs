@@ -4,6 +4,7 @@
 //! ones, and `merge` combines files and services. Unknown keys are kept, so that they can be reported.
 
 mod env_file;
+mod expansion;
 mod merge;
 mod syntax;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 
+use crate::detect::matches;
 use crate::document::{list, texts};
 use crate::failure::Failure;
 pub(crate) use variables::Trace;
@@ -33,25 +35,41 @@ const OVERRIDES: [&str; 4] = [
 /// How deep `include` and `extends` may nest. This ends cycles.
 const DEPTH_MAX: usize = 16;
 const READS_MAX: usize = 1_000;
+const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
 /// A Compose project, in the long syntax and with absolute paths.
 #[expect(missing_debug_implementations, reason = "it has passwords")]
 pub struct Model {
     /// The names of the files that were merged, without those that they include.
     pub(crate) files: Vec<String>,
+    /// Whether `-f` or `COMPOSE_FILE` has named them.
+    pub(crate) is_chosen: bool,
+    /// That of the first file.
+    pub(crate) dir: PathBuf,
+    /// From `COMPOSE_PROJECT_NAME`, or else from the files.
+    pub(crate) name: Option<String>,
+    pub(crate) is_named_by_shell: bool,
+    /// Whether variables were read from a file such as `.env`.
+    pub(crate) has_env_file: bool,
     pub document: Value,
     /// The services of `document` that no active profile selects.
     pub inactive: BTreeSet<String>,
     pub(crate) trace: Trace,
 }
 
-/// The project in an absolute directory, with the variables of this process. `None` if it has no Compose file.
-pub fn load(dir: &Path) -> Result<Option<Model>, Failure> {
+impl Model {
+    pub(crate) fn project_name(&self) -> String {
+        self.name
+            .clone()
+            .unwrap_or_else(|| self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned())
+    }
+}
+
+/// The project in an absolute directory, with the variables of this process. `files`: those of `-f`. `None` if it has no Compose file.
+pub fn load(dir: &Path, files: &[String]) -> Result<Option<Model>, Failure> {
     let all = std::env::vars_os();
-    load_with(
-        dir,
-        all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))).collect(),
-    )
+    let shell = all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    load_with(dir, files, shell.collect())
 }
 
 /// The name of the directory's main Compose file.
@@ -59,17 +77,33 @@ pub fn file_in(dir: &Path) -> Option<&'static str> {
     NAMES.into_iter().find(|name| dir.join(name).is_file())
 }
 
-fn load_with(dir: &Path, shell: Variables) -> Result<Option<Model>, Failure> {
-    let Some(main) = file_in(dir) else { return Ok(None) };
+fn load_with(dir: &Path, given: &[String], shell: Variables) -> Result<Option<Model>, Failure> {
     let mut loader = Loader::default();
-    let scope = loader.scope(dir, shell, &[])?;
-    let files: Vec<&str> = match scope.variables.get("COMPOSE_FILE").filter(|list| !list.is_empty()) {
-        Some(list) => list.split(if cfg!(windows) { ';' } else { ':' }).collect(),
-        None => {
-            [main].into_iter().chain(OVERRIDES.into_iter().find(|name| dir.join(name).is_file())).collect()
-        }
+    let listed = shell.get("COMPOSE_ENV_FILES").into_iter().flat_map(|list| list.split(','));
+    let env_files: Vec<_> =
+        listed.filter(|name| !name.is_empty()).map(|name| dir.join(name.trim())).collect();
+    let is_named_by_shell = shell.get(PROJECT_NAME).is_some_and(|name| !name.is_empty());
+    // Without `-f`, the variables of the working directory come first, and may name the files.
+    let variables = match given {
+        [] => match loader.scope(dir, shell, &env_files) {
+            Err(_) if file_in(dir).is_none() => return Ok(None),
+            scope => scope?.variables,
+        },
+        _ => shell,
     };
-    let paths: Vec<_> = files.iter().map(|name| dir.join(name)).collect();
+    let chosen = if given.is_empty() { files_in_variable(&variables) } else { given.to_vec() };
+    let files = if chosen.is_empty() { default_files(dir) } else { chosen.clone() };
+    let top = Scope { dir: dir.to_owned(), variables };
+    let paths: Vec<_> = files.iter().map(|name| syntax::absolute(name, &top)).collect();
+    let Some(project_dir) = paths.first().and_then(|first| first.parent()) else { return Ok(None) };
+    let mut scope = loader.scope(project_dir, top.variables, &env_files)?;
+
+    let mut name = scope.variables.get(PROJECT_NAME).filter(|name| !name.is_empty()).cloned();
+    if name.is_none() {
+        scope.variables.insert(PROJECT_NAME.to_owned(), name_of(project_dir));
+        name = Loader::default().project(&paths, &scope, 0)?["name"].as_str().map(str::to_owned);
+        scope.variables.extend(name.clone().map(|name| (PROJECT_NAME.to_owned(), name)));
+    }
     let mut document = loader.project(&paths, &scope, 0)?;
 
     let profiles = scope.variables.get("COMPOSE_PROFILES").map_or("", String::as_str);
@@ -82,8 +116,41 @@ fn load_with(dir: &Path, shell: Variables) -> Result<Option<Model>, Failure> {
             env_file::apply(service, &scope.variables, &mut loader.trace)?;
         }
     }
-    let files = files.into_iter().map(str::to_owned).collect();
-    Ok(Some(Model { files, document, inactive, trace: loader.trace }))
+    Ok(Some(Model {
+        files,
+        is_chosen: !chosen.is_empty(),
+        dir: scope.dir,
+        name,
+        is_named_by_shell,
+        has_env_file: loader.has_env_file,
+        document,
+        inactive,
+        trace: loader.trace,
+    }))
+}
+
+fn files_in_variable(variables: &Variables) -> Vec<String> {
+    let usual = if cfg!(windows) { ";" } else { ":" };
+    let separator =
+        variables.get("COMPOSE_PATH_SEPARATOR").filter(|it| !it.is_empty()).map_or(usual, String::as_str);
+    let listed = variables.get("COMPOSE_FILE").into_iter().flat_map(|list| list.split(separator));
+    listed.filter(|name| !name.is_empty()).map(str::to_owned).collect()
+}
+
+fn default_files(dir: &Path) -> Vec<String> {
+    let Some(main) = file_in(dir) else { return Vec::new() };
+    [main]
+        .into_iter()
+        .chain(OVERRIDES.into_iter().find(|name| dir.join(name).is_file()))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// The name that Compose gives to the project in a directory.
+fn name_of(dir: &Path) -> String {
+    let mut name = dir.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    name.retain(|letter| letter.is_ascii_alphanumeric() || "-_".contains(letter));
+    name.trim_start_matches(['-', '_']).to_owned()
 }
 
 /// What the text of a file refers to.
@@ -97,6 +164,7 @@ struct Scope {
 struct Loader {
     trace: Trace,
     reads: usize,
+    has_env_file: bool,
 }
 
 impl Loader {
@@ -108,14 +176,16 @@ impl Loader {
         env_files: &[PathBuf],
     ) -> Result<Scope, Failure> {
         let default = [dir.join(".env")];
-        let env_files = if env_files.is_empty() && default[0].is_file() { &default[..] } else { env_files };
+        let is_off =
+            variables.get("COMPOSE_DISABLE_ENV_FILE").is_some_and(|it| matches(r"(?i)\A(1|t|true)\z", it));
+        let env_files =
+            if env_files.is_empty() && default[0].is_file() && !is_off { &default[..] } else { env_files };
+        self.has_env_file |= !env_files.is_empty();
         let mut from_files = BTreeMap::new();
         for path in env_files {
             env_file::read(path, &variables, &mut from_files, &mut self.trace)?;
         }
         from_files.append(&mut variables);
-        let name = dir.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-        from_files.entry("COMPOSE_PROJECT_NAME".to_owned()).or_insert(name);
         Ok(Scope { dir: dir.to_owned(), variables: from_files })
     }
 

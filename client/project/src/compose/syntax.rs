@@ -4,8 +4,8 @@ use std::path::{Component, Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 
-use super::{Scope, services};
-use crate::detect::{matches, regex};
+use super::{Scope, merge, services};
+use crate::detect::{capture, matches, regex};
 use crate::document::one_or_many;
 
 /// `[[HOST:]PUBLISHED:]FIRST[-LAST][/PROTOCOL]`
@@ -66,7 +66,7 @@ fn long_form(key: &str, value: &Value, scope: &Scope) -> Option<Value> {
         "expose" => each(value, |port| text(port).map(Value::from)),
         "build" => build(value, scope),
         "ports" => Some(one_or_many(value).map(ports).collect::<Option<Vec<_>>>()?.concat().into()),
-        "volumes" => each(value, |entry| mount(entry, scope)),
+        "volumes" => each(value, |entry| mount(entry, scope)).map(merge::without_repeats),
         "secrets" => each(value, |entry| file_mount(entry, "/run/secrets/")),
         "configs" => each(value, |entry| file_mount(entry, "/")),
         "env_file" => each(value, |entry| {
@@ -145,7 +145,9 @@ fn assignments(value: &Value, scope: &Scope) -> Option<Value> {
 
 fn words(line: &str) -> Option<Vec<String>> {
     let operator = regex(COMMAND_TOKEN).captures_iter(line).find_map(|token| Some(token.get(1)?.start()));
-    shlex::split(&line[..operator.unwrap_or(line.len())])
+    // Unlike a shell, Compose knows no comments. Text cannot have the character that stands in for their sign.
+    let words = shlex::split(&line[..operator.unwrap_or(line.len())].replace('#', "\0"))?;
+    Some(words.iter().map(|word| word.replace('\0', "#")).collect())
 }
 
 fn build(value: &Value, scope: &Scope) -> Option<Value> {
@@ -175,8 +177,13 @@ fn ports(entry: &Value) -> Option<Vec<Value>> {
     let first: u16 = part(1)?.parse().ok()?;
     let last: u16 = part(2).or(part(1))?.parse().ok()?;
     let protocol = part(3).unwrap_or("tcp").to_lowercase();
-    // Nothing is published on a node, so the host's side is dropped.
-    Some((first..=last).map(|target| json!({"target": target, "protocol": protocol})).collect())
+    // Of the host's side, it only matters whether that is its loopback.
+    let host = capture(r"\A(127\.[\d.]+):|\A\[?(::1)\]?:", &short);
+    let long = |target| match host {
+        Some(host) => json!({"target": target, "protocol": protocol, "host_ip": host}),
+        None => json!({"target": target, "protocol": protocol}),
+    };
+    Some((first..=last).map(long).collect())
 }
 
 fn mount(entry: &Value, scope: &Scope) -> Option<Value> {

@@ -9,7 +9,7 @@ fn fixture(name: &str) -> PathBuf {
 
 fn model(dir: &Path, shell: &[(&str, &str)]) -> Model {
     let shell = shell.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    load_with(dir, shell).unwrap().unwrap()
+    load_with(dir, &[], shell).unwrap().unwrap()
 }
 
 fn targets(list: &Value) -> Value {
@@ -92,7 +92,7 @@ fn a_mistake_is_named_without_its_value() {
         ("services: {}", &doubling, "1 MiB"),
     ] {
         let dir = folder(&[("compose.yaml", text), (".env", dotenv)]);
-        let mistake = load_with(dir.path(), Variables::new()).err().expect(text).to_string();
+        let mistake = load_with(dir.path(), &[], Variables::new()).err().expect(text).to_string();
         assert!(mistake.contains(part) && !mistake.contains("hunter2"), "{text}\n{mistake}");
     }
 }

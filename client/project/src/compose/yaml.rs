@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use serde_norway::{Deserializer, Mapping, Value as Yaml};
 
+use super::expansion;
 use super::variables::{Trace, Variables, fill_in};
 
 pub(super) struct Document {
@@ -22,6 +23,7 @@ pub(super) fn parse(
     variables: &Variables,
     trace: &mut Trace,
 ) -> Result<Vec<Document>, String> {
+    expansion::check(text)?;
     let mut documents = Vec::new();
     for source in Deserializer::from_str(text) {
         let yaml = Yaml::deserialize(source).map_err(|why| why.to_string())?;

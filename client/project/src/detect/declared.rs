@@ -11,7 +11,6 @@ use super::shell::words_of;
 use super::tree::{self, Tree, matches, regex};
 use super::usage::{self, Usage, entries, items};
 use super::{app_json, compose, helpers, htaccess, serverless, variables, volumes};
-use crate::failure::Failure;
 use crate::function_file::{self, FunctionFile};
 use crate::ignored::{Ignored, Kept};
 use crate::terminal::escaped;
@@ -44,19 +43,20 @@ const LINE_LENGTH: usize = 120;
 
 /// A message for each file. `spec` is the function file's, with the options of the command line.
 pub(crate) fn unused(dir: &Path, spec: &FunctionSpec) -> Vec<String> {
+    // The conversion of a Compose file says itself what it does not use.
+    if spec.stack.is_some() {
+        return Vec::new();
+    }
     let Ok(tree) = Tree::read(dir) else {
         return Vec::new();
     };
     let Ok(file) = function_file::read(&dir.join(function_file::NAME), true) else {
         return Vec::new();
     };
-    let mut set: BTreeSet<&str> = spec.env.keys().chain(spec.secret_env.keys()).map(String::as_str).collect();
+    let set: BTreeSet<&str> = spec.env.keys().chain(spec.secret_env.keys()).map(String::as_str).collect();
     let mut all = of_procfile(&tree, &file);
-    let written = crate::document::toml(&dir.join(function_file::NAME)).unwrap_or_default();
-    let report = compose::report(&tree, &written, |path| volumes::is_kept(&tree, path, spec));
-    all.extend(of_compose(&report));
+    all.extend(of_compose(&tree, |path| volumes::is_kept(&tree, path, spec)));
     all.extend(of_converted_files(&tree, spec, &set));
-    set.extend(report.iter().flat_map(|report| &report.variables).map(String::as_str));
     let commands = tree::read(&dir.join(function_file::NAME));
     let followed =
         if commands.contains(helpers::PHP_ROUTER) { tree.paths(r"(^|/)\.htaccess$") } else { Vec::new() };
@@ -174,14 +174,14 @@ fn of_converted_files(tree: &Tree, spec: &FunctionSpec, set: &BTreeSet<&str>) ->
 /// For a directory that is not deployed, so that nothing in its files is used.
 pub(super) fn of_other_platforms(tree: &Tree) -> Vec<String> {
     let mut all = of_settings_files(tree, |_, _| {});
-    all.extend(of_compose(&compose::report(tree, &Value::Null, |_| false)));
+    all.extend(of_compose(tree, |_| false));
     all.extend(of_unconverted_service(tree));
     all
 }
 
-fn of_compose(report: &Result<compose::Report, Failure>) -> Vec<String> {
-    match report {
-        Ok(report) => key_messages(&report.files, &report.unused),
+fn of_compose(tree: &Tree, is_kept: impl Fn(&str) -> bool) -> Vec<String> {
+    match compose::unused(tree, is_kept) {
+        Ok((files, unused)) => key_messages(&files, &unused),
         Err(mistake) => vec![format!("not used: the Compose file, because of a mistake {mistake}")],
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn detect(tree: &Tree) -> Detected {
 
 /// Adds what an image cannot declare: its migrations, its keys, its hosts, and the files that its code writes. `tree` is the context
 /// of the build, and `dockerfile` the text of its Dockerfile.
-pub(super) fn apply_sources(tree: &Tree, dockerfile: &str, found: &mut Detected) {
+fn apply_sources(tree: &Tree, dockerfile: &str, found: &mut Detected) {
     render::apply(tree, found);
     let Ok(Some(mut sources)) = super::from_sources(tree) else { return };
     found.random.append(&mut sources.random);

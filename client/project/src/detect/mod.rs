@@ -53,9 +53,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-pub(super) use compose::GENERATED as GENERATED_IMAGES;
-pub(super) use compose::{build_arguments, refresh};
-pub use compose::{declared_secret, passwords_for_copy};
+pub(super) use compose::{ComposeSettings, build_arguments, convert as convert_compose, upgrade};
+pub use compose::{Composed, beside as compose_beside};
 pub(super) use declared::unused;
 pub(super) use requirements::{OLD_FLASK, OLD_STARLETTE};
 pub(super) use serverless::{exposure_warning, lambda_handlers, refuse_exposure};
@@ -98,7 +97,7 @@ pub fn locate(dir: &Path) -> Result<PathBuf, Failure> {
         return Ok(dir.to_owned());
     }
     let tree = Tree::read(dir)?;
-    if compose::has_app(&tree) {
+    if compose::is_deployed(&tree, |_| crate::platform::is_installed("docker")).unwrap_or(false) {
         return Ok(dir.to_owned());
     }
     let Some((below, found)) = project_below(&tree)? else { return Ok(dir.to_owned()) };
@@ -140,16 +139,34 @@ fn project_below(tree: &Tree) -> Result<Option<(String, Detected)>, Failure> {
     }
 }
 
-pub(super) fn write_function_file(dir: &Path, file: &Path) -> Result<(), Failure> {
-    let Some(found) = detect(&Tree::read(dir)?, dockerfile::builds)? else {
+/// `files`: the Compose files of `-f`. A Compose file says most about a project.
+pub(super) fn write_function_file(dir: &Path, file: &Path, files: &[String]) -> Result<(), Failure> {
+    let tree = Tree::read(dir)?;
+    if (!files.is_empty() || compose::is_deployed(&tree, dockerfile::builds)?)
+        && let Some((settings, composed)) = compose::convert(dir, None, &ComposeSettings::default(), files)?
+    {
+        let text = compose::first_settings(&composed, files)
+            + &mark(dir, settings["name"].as_str().unwrap_or_default())?;
+        fs::write(file, text).map_err(|why| cannot_write(file, &why))?;
+        note(&format!("found a Compose file, and wrote {}, which adds to it", file.display()));
+        return Ok(());
+    }
+    let Some(found) = detect(&tree, dockerfile::builds)? else {
         return Err(Failure::Usage(format!(
-            "there is no {}, and no project that Muster recognizes: a Compose file with a web service, a Dockerfile, a Procfile, a web app in Python, Node, Ruby, \
+            "there is no {}, and no project that Muster recognizes: a Compose file, a Dockerfile, a Procfile, a web app in Python, Node, Ruby, \
              PHP, Go or Rust, a jar, or an index.html\n  write the file, or create a function with `muster new NAME`",
             file.display()
         )));
     };
-    let name = found.compose.as_ref().map_or_else(|| name_of(dir), |origin| origin.name.clone());
-    write(dir, file, &name, found)
+    write(dir, file, &name_of(dir), found)
+}
+
+/// The line that says that the name was chosen for this directory.
+fn mark(dir: &Path, name: &str) -> Result<String, Failure> {
+    let kept = dir.join(walk::BUILD_DIR).join("name");
+    tools::prepare(&kept)
+        .and_then(|()| chosen_name::mark(&kept, name))
+        .map_err(|why| cannot_write(&kept, &why))
 }
 
 /// The path and the code of each Python file that may be part of the app.
@@ -168,11 +185,8 @@ pub fn django_entry(dir: &Path) -> Option<(String, String)> {
     Some((root.to_owned(), django::module(root, entry)))
 }
 
-/// A Compose file says most about a project, and then a Dockerfile. If that cannot be built, it counts only if nothing else does.
+/// A Dockerfile says more about a project than its sources. If it cannot be built, it counts only if nothing else does.
 fn detect(tree: &Tree, builds: fn(&Path) -> bool) -> Found {
-    if let Some(found) = compose::detect(tree, builds)? {
-        return Ok(Some(found));
-    }
     match from_sources(tree) {
         found if !tree.has("Dockerfile") => found,
         Ok(Some(found)) if !builds(&tree.dir) => Ok(Some(found)),
@@ -234,13 +248,7 @@ fn write(dir: &Path, file: &Path, name: &str, found: Detected) -> Result<(), Fai
         let list = dir.join(requirements::FILE);
         fs::write(&list, text).map_err(|why| cannot_write(&list, &why))?;
     }
-    write_files(dir, &found)?;
-    let kept = dir.join(walk::BUILD_DIR).join("name");
-    let mark = tools::prepare(&kept).and_then(|()| chosen_name::mark(&kept, name));
-    let mut text = found.to_toml(name, &mark.map_err(|why| cannot_write(&kept, &why))?);
-    if let Some(origin) = &found.compose {
-        text = compose::with_header(dir, &origin.given, &text);
-    }
+    let text = found.to_toml(name, &mark(dir, name)?);
     fs::write(file, &text).map_err(|why| cannot_write(file, &why))?;
     let shown: String = text.lines().map(|line| format!("\n  {line}")).collect();
     note(&format!("found {}, and wrote {}:{shown}", found.what, file.display()));
@@ -252,18 +260,6 @@ fn write(dir: &Path, file: &Path, name: &str, found: Detected) -> Result<(), Fai
         bring_back_prebuilt(dir, file)?;
     }
     leave_out_dotenv(dir)
-}
-
-fn write_files(dir: &Path, found: &Detected) -> Result<(), Failure> {
-    for (path, text) in &found.files {
-        let path = dir.join(path);
-        if fs::read_to_string(&path).is_ok_and(|present| present == *text) {
-            continue;
-        }
-        let written = fs::create_dir_all(path.parent().unwrap_or(dir)).and_then(|()| fs::write(&path, text));
-        written.map_err(|why| cannot_write(&path, &why))?;
-    }
-    Ok(())
 }
 
 /// Detection may choose a jar or a site that Git ignores.

@@ -32,23 +32,8 @@ pub(super) struct Detected {
     pub(super) database: Option<String>,
     pub(super) uploads: Vec<String>,
     pub(super) volumes: Vec<muster_api::VolumeSpec>,
-    /// The image to run, if it is not built from the project.
-    pub(super) image: Option<String>,
-    /// Tables for the end of the file.
-    pub(super) tables: String,
-    /// The text of each further file to write, by its path in the project.
-    pub(super) files: BTreeMap<String, String>,
     /// What the user should know about these choices.
     pub(super) notes: Vec<String>,
-    pub(super) compose: Option<FromCompose>,
-}
-
-#[derive(Debug)]
-pub(super) struct FromCompose {
-    /// The app's name.
-    pub(super) name: String,
-    /// The variables and files that the Compose file has read.
-    pub(super) given: BTreeSet<String>,
 }
 
 /// What is known about the process between its requests.
@@ -104,8 +89,6 @@ impl Detected {
         } else {
             format!("command = {}", Value::from(shell::words_of(&self.line)))
         };
-        let program =
-            self.image.as_deref().map_or(program, |image| format!("image = {}", Value::from(image)));
         let mut text = format!("name = \"{name}\"\n{program}\nmemory_mb = {}\n", self.memory_mb);
         if self.server != Server::Worker {
             text += &format!("concurrency = {}\ncompress = true\n", self.concurrency);
@@ -123,6 +106,6 @@ impl Detected {
         for variable in &self.random {
             text += &format!("secret_env.{variable} = \"{}\"\n", random_secrets::name_for(name, variable));
         }
-        text + mark + &crate::volumes::to_toml(&self.volumes) + &self.tables
+        text + mark + &crate::volumes::to_toml(&self.volumes)
     }
 }

@@ -250,7 +250,7 @@ fn go_builds_the_program_that_was_chosen() {
     let without = [("a.go", ""), ("a_test.go", ""), ("main.go", GO_MAIN)];
     for (files, targets) in [(with_module, "./cmd/server"), (without, "./main.go ./a.go")] {
         let dir = folder(&files);
-        write_function_file(dir.path(), &dir.path().join(FUNCTION_FILE)).unwrap();
+        write_function_file(dir.path(), &dir.path().join(FUNCTION_FILE), &[]).unwrap();
         assert_eq!(go::targets(dir.path()).unwrap().join(" "), targets);
     }
 }
@@ -396,7 +396,7 @@ fn what_is_declared_and_unused_is_named_without_its_values() {
         (".env", "MODE=2\nexport TOKEN=\"a\nhunter2==\n\""),
     ]);
     let file = dir.path().join(FUNCTION_FILE);
-    write_function_file(dir.path(), &file).unwrap();
+    write_function_file(dir.path(), &file, &[]).unwrap();
     let said = || unused(dir.path(), &function_file::read(&file, false).unwrap().spec).join("\n");
     contains(
         &said(),
@@ -424,7 +424,7 @@ fn unused_keys_of_other_platforms_are_named_at_every_depth() {
         ("template.yaml", "Resources: {A: {Type: AWS::Serverless::Function, Condition: !Ref B}}"),
     ]);
     let file = dir.path().join(FUNCTION_FILE);
-    write_function_file(dir.path(), &file).unwrap();
+    write_function_file(dir.path(), &file, &[]).unwrap();
     let said = unused(dir.path(), &function_file::read(&file, false).unwrap().spec).join("\n");
     contains(&said, &["app.json: cron[0] (concurrency_policy), env.MODE (novel), image\n"]);
     contains(&said, &["compose.yaml: services.app (ports), services.app.volumes[1]\n"]);
@@ -462,7 +462,7 @@ fn missing_requirements_come_from_known_imports_only() {
     check(&[NEEDS, files[0]], &["!imports"]);
     check(&[("index.html", ""), files[1]], &["!imports"]);
     let dir = folder(&files);
-    write_function_file(dir.path(), &dir.path().join(FUNCTION_FILE)).unwrap();
+    write_function_file(dir.path(), &dir.path().join(FUNCTION_FILE), &[]).unwrap();
     assert_eq!(fs::read_to_string(dir.path().join(NEEDS.0)).unwrap(), "flask\npandas\npyyaml\n");
 }
 
@@ -711,7 +711,7 @@ fn what_the_php_router_does_not_follow_is_named() {
         (".htaccess", ""),
     ]);
     let file = dir.path().join(FUNCTION_FILE);
-    write_function_file(dir.path(), &file).unwrap();
+    write_function_file(dir.path(), &file, &[]).unwrap();
     let said = unused(dir.path(), &function_file::read(&file, false).unwrap().spec).join("\n");
     contains(&said, &["`Header`", "admits nobody", "%{TIME}", "`>`", "`P`", ": .htaccess: its rules"]);
     contains(&said, &["!Options", "!`L`", "!Rewrite", "!web/a/"]);

@@ -20,6 +20,7 @@ impl FunctionFile {
             return Err(mistake(format!(": there is no `[{KEY}.{environment}]`; the file has {known}")));
         }
         let merged = file::from_toml(&self.text, |top| {
+            super::composed::hoist(top);
             let own =
                 top.get(KEY).and_then(|all| all.get_ref().get(environment)).map(|own| own.get_ref().clone());
             if let Some(DeValue::Table(own)) = own {
@@ -32,7 +33,8 @@ impl FunctionFile {
             ..merged
                 .and_then(checked)
                 .map_err(|text| mistake(format!(" with `[{KEY}.{environment}]`{text}")))?
-        };
+        }
+        .with_composed(self.composed.clone());
         if !self.sets(environment, "name", None) {
             file.name = format!("{}-{environment}", self.name);
         }
@@ -97,7 +99,7 @@ impl FunctionFile {
 }
 
 /// The values keep their places in the text, so that a mistake is reported with its line.
-fn merge<'t>(base: &mut DeTable<'t>, own: DeTable<'t>, is_workers: bool) {
+pub(super) fn merge<'t>(base: &mut DeTable<'t>, own: DeTable<'t>, is_workers: bool) {
     for (key, value) in own {
         let name = key.get_ref().to_string();
         // A variable that is a secret on one side may be plain on the other.

@@ -10,7 +10,8 @@ impl FunctionFile {
         let document = toml::from_str::<Value>(&self.text).ok();
         let document = document.or_else(|| serde_json::from_str(&self.text).ok()).unwrap_or_default();
         let own = self.environment.as_ref().and_then(|name| child(child(&document, "environments")?, name));
-        own.into_iter().chain([&document]).any(|table| key.split('.').try_fold(table, child).is_some())
+        let tables = own.into_iter().chain([&document]).chain(document.get(super::composed::KEY));
+        tables.into_iter().any(|table| key.split('.').try_fold(table, child).is_some())
     }
 }
 

@@ -2,30 +2,33 @@
 
 use muster_api::VolumeSpec;
 
-use super::{FunctionFile, parse};
+use super::{FunctionFile, composed, parse};
 use crate::volumes::{entries_of, to_toml};
 
 impl FunctionFile {
     /// `None` if the file is not TOML, or lists its volumes in an unusual way.
     pub fn with_volumes(&self, added: &[VolumeSpec]) -> Option<FunctionFile> {
-        let line_end = if self.text.ends_with('\n') { "" } else { "\n" };
-        let appended = format!("{}{line_end}{}", self.text, to_toml(added));
+        let (own, converted) = composed::split(&self.text);
+        let line_end = if own.ends_with('\n') { "" } else { "\n" };
+        let appended = format!("{own}{line_end}{}", to_toml(added));
         // Tables cannot extend `volumes = [ … ]`.
         let opening = regex_lite::Regex::new(r"(?m)^\s*volumes\s*=\s*\[").expect("it is a valid pattern");
-        let inline = opening.find(&self.text).map(|found| {
-            let (before, after) = self.text.split_at(found.end());
+        let inline = opening.find(own).map(|found| {
+            let (before, after) = own.split_at(found.end());
             let tables = added.iter().map(|it| format!("{{ {} }}, ", entries_of(it).join(", ")));
             [before, &tables.collect::<String>(), after].concat()
         });
         std::iter::once(appended).chain(inline).find_map(|text| {
-            let file = parse(&text, false).ok()?;
+            let text = text + converted;
+            let file = parse(&text, false).ok()?.with_composed(self.composed.clone());
             let has_all = added.iter().all(|volume| file.spec.volumes.contains(volume));
             has_all.then(|| FunctionFile { shown: self.shown.clone(), text, ..file })
         })
     }
 
+    /// As its author wrote it.
     pub fn text(&self) -> &str {
-        &self.text
+        composed::split(&self.text).0
     }
 }
 

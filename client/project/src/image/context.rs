@@ -9,9 +9,9 @@ use ignore::gitignore::GitignoreBuilder;
 use tempfile::TempDir;
 
 use super::Dockerfile;
+use super::GENERATED;
 use super::dockerignore::{self, Dockerignore};
 use super::named::{self, Named};
-use crate::detect::GENERATED_IMAGES;
 use crate::failure::Failure;
 use crate::ignored::{Ignored, Kept, is_program};
 use crate::platform;
@@ -41,7 +41,7 @@ pub(super) fn without_ignored(dir: &Path, dockerfile: &Dockerfile) -> Result<Opt
     let rules_file = if own_rules.is_file() { own_rules } else { context.join(dockerignore::NAME) };
     let rules = Dockerignore::read(&rules_file);
     let mut named = Named::by(&file);
-    let is_generated = file.starts_with(dir.join(GENERATED_IMAGES));
+    let is_generated = file.starts_with(dir.join(GENERATED));
     // A generated one copies only what a Compose service mounts. The base of another may copy anything.
     let sources = if is_generated {
         named.sources.iter().map(|word| path.join(word)).collect()

@@ -34,6 +34,9 @@ pub struct Dockerfile {
     /// The id of each secret, and the environment variable that has its value.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,
+    /// Further arguments, from a Compose file.
+    #[serde(skip)]
+    pub(crate) secret_args: BTreeMap<String, String>,
 }
 
 impl Dockerfile {
@@ -81,6 +84,9 @@ impl Dockerfile {
         }
         for (name, value) in &self.args {
             docker.arg("--build-arg").arg(format!("{name}={value}"));
+        }
+        for (name, value) in self.secret_args.iter().filter(|(name, _)| !self.args.contains_key(*name)) {
+            docker.arg("--build-arg").arg(name).env(name, value);
         }
         if let Some(service) = &self.args_from {
             let all = build_arguments(dir, service)?.ok_or_else(|| {

@@ -8,13 +8,14 @@ pub(crate) mod dockerignore;
 mod named;
 mod volumes;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use tokio::process::Command;
 
 pub use dockerfile::Dockerfile;
-pub use volumes::add_volumes;
 pub(crate) use volumes::name_for as volume_name;
+pub use volumes::{add_volumes, keep_apart};
 
 use crate::detect::helpers;
 use crate::failure::Failure;
@@ -23,6 +24,8 @@ use crate::package::PackageFile;
 use crate::platform::{self, Target};
 use crate::tools::{self, Built, cannot_write};
 
+/// The directory into which release 1.2 has written Dockerfiles.
+pub(crate) const GENERATED: &str = "muster-images";
 /// Where an image gets the helper for Django.
 const DJANGO_DIR: &str = "/.muster-django";
 
@@ -45,7 +48,7 @@ pub async fn save(image: &str) -> Result<PackageFile, Failure> {
 
 /// Whether nothing of the directory gets into the function.
 pub(crate) fn is_from_registry(dir: &Path, file: &FunctionFile) -> bool {
-    let is_built = file.dockerfile.is_some() || file.build.is_some() || dir.join(dockerfile::NAME).is_file();
+    let is_built = file.dockerfile.is_some() || file.build.is_some() || is_implied(dir, file);
     file.spec.image.is_some() && !is_built
 }
 
@@ -58,7 +61,7 @@ pub(crate) async fn build(
 ) -> Result<bool, Failure> {
     let mut built = Built::default();
     built.docker_platform = Some(dockerfile::platform(&target.architecture));
-    let is_implied = file.dockerfile.is_none() && dir.join(dockerfile::NAME).is_file();
+    let is_implied = is_implied(dir, file);
     let Some(dockerfile) = file.dockerfile.clone().or_else(|| is_implied.then(Dockerfile::default)) else {
         return tools::run_build(dir, file, &built).await.map(|()| false);
     };
@@ -73,10 +76,12 @@ pub(crate) async fn build(
     if !is_built {
         dockerfile.build(dir, image, &target.architecture).await?;
     }
-    if file.spec.env.contains_key(helpers::DJANGO_VARIABLE) {
-        add_django_helper(image, target).await?;
-    }
-    Ok(true)
+    add_helper(image, &file.spec.env, &target.architecture).await.map(|()| true)
+}
+
+/// Whether `image` names what the Dockerfile beside the function file builds. A Compose file says itself what is built.
+fn is_implied(dir: &Path, file: &FunctionFile) -> bool {
+    file.dockerfile.is_none() && file.composed.is_none() && dir.join(dockerfile::NAME).is_file()
 }
 
 /// Shows that a script has built the image, even if Docker's cache has made the same one again.
@@ -92,8 +97,15 @@ fn tags(line: &str, image: &str) -> bool {
     crate::detect::matches(&option, line) && !line.contains("--push")
 }
 
-/// Adds a layer in which Python finds the helper that a package would contain.
-async fn add_django_helper(image: &str, target: &Target) -> Result<(), Failure> {
+/// Adds a layer in which Python finds the helper for Django that a package would contain, if the variables ask for it.
+pub async fn add_helper(
+    image: &str,
+    env: &BTreeMap<String, String>,
+    architecture: &str,
+) -> Result<(), Failure> {
+    if !env.contains_key(helpers::DJANGO_VARIABLE) {
+        return Ok(());
+    }
     let context = tempfile::tempdir().map_err(|why| cannot_write(&std::env::temp_dir(), &why))?;
     let text = format!(
         "FROM {image}\nCOPY {}/*.py {DJANGO_DIR}/\nENV PYTHONPATH={DJANGO_DIR}${{PYTHONPATH:+:$PYTHONPATH}}\n",
@@ -104,7 +116,7 @@ async fn add_django_helper(image: &str, target: &Target) -> Result<(), Failure> 
         let path = context.path().join(path);
         platform::write_script(&path, text.as_bytes()).map_err(|why| cannot_write(&path, &why))?;
     }
-    let docker = Dockerfile::default().command(context.path(), image, &target.architecture)?;
+    let docker = Dockerfile::default().command(context.path(), image, architecture)?;
     tools::check(docker, helpers::DJANGO_VARIABLE).await
 }
 

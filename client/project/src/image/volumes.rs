@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use muster_api::{ImageFacts, VolumeSpec};
+use muster_api::{ImageFacts, Stack, VolumeSpec};
 use muster_core::volumes::{MOUNTS_MAX, is_database};
 
 use crate::detect::matches;
@@ -24,6 +24,15 @@ pub fn add_volumes(
 ) {
     for message in add(facts, volumes, deployed, obstacle) {
         note(&format!("`{function}`: {message}"));
+    }
+}
+
+/// Puts the key of an accessory, or `.`, before the names of its image's volumes if others could have the same. `known` stay.
+pub fn keep_apart(key: &str, stack: Option<&Stack>, volumes: &mut [VolumeSpec], known: &[&VolumeSpec]) {
+    if stack.is_some_and(|stack| stack.volumes_of.is_some()) {
+        for volume in volumes.iter_mut().filter(|volume| known.iter().all(|it| it.name != volume.name)) {
+            volume.name = name_for(&format!("of-{key}-{}", volume.path), |_| false);
+        }
     }
 }
 

@@ -11,8 +11,8 @@ use crate::deployment::workers::name_of;
 use crate::failure::Failure;
 use crate::function_file::{FunctionFile, Source};
 use crate::output::note;
-use crate::project::image;
 use crate::project::package::{PackageFile, Upload};
+use crate::project::{image, mounts};
 
 type Accessories = BTreeMap<String, Accessory>;
 
@@ -33,7 +33,13 @@ pub(crate) async fn prepare(
     file: &mut FunctionFile,
     images: Images<'_>,
 ) -> Result<Vec<Upload>, Failure> {
-    let mut packages = Vec::new();
+    if let Some(composed) = file.composed.clone() {
+        if let Some(deployed) = crate::deployment::image::deployed(client, &file.name).await? {
+            composed.follow(&deployed.spec, &mut file.spec)?;
+        }
+        composed.prepare(dir)?;
+    }
+    let mut packages = pack_mounts(dir, file)?;
     if file.spec.accessories.is_empty() {
         return Ok(packages);
     }
@@ -80,7 +86,18 @@ pub(crate) async fn prepare(
                 facts = crate::deployment::image::inspect(client, &file.name, &name).await;
             }
             let facts = facts.or(before.map(facts_of)).unwrap_or_default();
+            let listed = accessory.volumes.clone();
             complete(&name_of(&file.name, &key), &mut accessory, &facts, before, lists_volumes);
+            let known = listed.iter().chain(before.iter().flat_map(|before| &before.volumes));
+            image::keep_apart(
+                &key,
+                accessory.stack.as_ref(),
+                &mut accessory.volumes,
+                &known.collect::<Vec<_>>(),
+            );
+            if accessory.stack.is_some() && accessory.publish.is_none() {
+                accessory.port.get_or_insert(0);
+            }
             if accessory.port.is_none() {
                 return Err(Failure::Usage(format!(
                     "no port of `{name}` is known: set `accessories.{key}.port`, or `image_archive` if no registry has the image"
@@ -88,6 +105,22 @@ pub(crate) async fn prepare(
             }
         }
         file.spec.accessories.insert(key, accessory);
+    }
+    Ok(packages)
+}
+
+/// Sets `container.files` of the app and its accessories, and returns those packages.
+fn pack_mounts(dir: &Path, file: &mut FunctionFile) -> Result<Vec<Upload>, Failure> {
+    let spec = &mut file.spec;
+    let accessories = spec.accessories.values_mut().map(|it| (&mut it.container, &it.volumes));
+    let mut packages = Vec::new();
+    for (container, volumes) in accessories.chain([(&mut spec.container, &spec.volumes)]) {
+        if container.files.is_none()
+            && let Some(mut package) = mounts::pack(dir, container, volumes, file.composed.as_deref())?
+        {
+            container.files = Some(package.measure()?.0);
+            packages.push(Upload::File(package));
+        }
     }
     Ok(packages)
 }
@@ -109,6 +142,7 @@ async fn archive_of(
     match source {
         Source::Dockerfile(dockerfile) => {
             dockerfile.build(dir, &name, architecture).await?;
+            image::add_helper(&name, &accessory.env, architecture).await?;
             let archive = image::save(&name).await?;
             Ok((name, archive))
         }

@@ -1,376 +1,334 @@
-//! Turns services into the keys of `function.toml`. `variables`, `images` and `mounts` add their parts.
+//! Turns services into the keys of a function file. `variables`, `images`, `mounts` and `sharing` add their parts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use muster_api::{FunctionSpec, VolumeSpec};
-use serde_json::Value;
-use toml::Value as Toml;
+use muster_core::functions::{FORWARDER, TCP_CONCURRENCY};
+use serde_json::{Value, json};
 
 use super::passwords::Passwords;
-use super::roles::Stack;
-use super::service::{COMPLETED, Role, Service};
+use super::publishing::{Project, USUAL_NAMES, is_routed, published, told_port};
+use super::service::{Service, scalar};
+use super::{Composed, deployed, listed, refusals};
 use crate::compose::Model;
-use crate::detect::shell::quote;
-use crate::detect::tree::{capture, matches, regex};
-use crate::detect::usage::{Usage, entries, items};
+use crate::detect::tree::{matches, regex};
+use crate::detect::usage::items;
 
-/// The memory of a service without a limit. It is also the default of an accessory.
-pub(super) const MEMORY_MB: u32 = 512;
-
-/// The settings of the app or of one accessory.
-#[derive(Default)]
-pub(super) struct Part {
-    /// By their dotted keys.
-    pub(super) keys: BTreeMap<String, Toml>,
-    pub(super) volumes: Vec<VolumeSpec>,
-}
-
-impl Part {
-    pub(super) fn set(&mut self, key: &str, value: impl Into<Toml>) {
-        self.keys.insert(key.to_owned(), value.into());
-    }
-
-    /// Sets an entry whose name is the user's text.
-    pub(super) fn set_in(&mut self, table: &str, name: &str, value: &str) {
-        let name = if matches(r"\A[\w-]+\z", name) { name.to_owned() } else { Value::from(name).to_string() };
-        self.set(&format!("{table}.{name}"), value);
-    }
-}
-
-/// What a Compose file becomes.
-#[derive(Default)]
-pub(super) struct Converted {
-    pub(super) app: Part,
-    pub(super) accessories: BTreeMap<String, Part>,
-    /// The value of each secret that the settings name.
-    pub(super) secrets: BTreeMap<String, Vec<u8>>,
-    /// The text of each file to write, by its path in the project.
-    pub(super) files: BTreeMap<String, String>,
-    pub(super) notes: Vec<String>,
-    /// Why these settings would not do what the Compose file says.
-    pub(super) refusals: Vec<String>,
-    /// See [`Usage::unused`].
-    pub(super) unused: Vec<String>,
-    pub(super) passwords: Passwords,
-}
+/// What is reserved for a service that states no size.
+const MEMORY_MB: u32 = 512;
+/// Compose limits no request. This one only ends what hangs.
+const TIMEOUT_MS: u32 = 600_000;
+/// For this long, a failing health check does not end a start that has no limit of its own.
+const CHECKS_FAIL_FOR_MS: u64 = 240_000;
+const STARTUP_MAX_MS: u64 = 3_600_000;
+/// The programs with which the image of a store runs its server, and not a client.
+const SERVERS: &str =
+    r"\A(-|(\S*/)?(postgres|mysqld|mariadbd|mongod|(redis|valkey|keydb|rabbitmq)-server|memcached)\z)";
 
 pub(super) struct Converter<'a, 'd> {
     pub(super) dir: &'a Path,
     /// The app's name.
     pub(super) name: &'a str,
-    pub(super) stack: &'a Stack<'d>,
-    pub(super) usage: Usage<'d>,
-    pub(super) passwords: Passwords,
-    pub(super) out: Converted,
+    pub(super) document: &'d Value,
+    pub(super) project: &'a Project<'d>,
+    /// The settings of each service, by its name.
+    pub(super) parts: BTreeMap<&'d str, Value>,
+    /// Why these settings would not do what the Compose file says.
+    refusals: Vec<String>,
+    pub(super) out: Composed,
 }
 
-/// The volumes of `earlier` stay, with their names.
 pub(super) fn convert<'d>(
     dir: &Path,
     name: &str,
-    earlier: &FunctionSpec,
     model: &'d Model,
-    stack: &Stack<'d>,
-) -> Converted {
-    let passwords = Passwords::new(stack, &model.trace);
-    let usage = Usage::new(&model.document);
-    let mut converter = Converter { dir, name, stack, usage, passwords, out: Converted::default() };
-    let mut app = converter.server(stack.web(), earlier.volumes.clone());
-    for worker in stack.with_role(Role::Worker) {
-        converter.worker(worker, &mut app);
+    project: &Project<'d>,
+) -> Result<(Value, Composed), String> {
+    let mut converter = Converter::new(dir, name, model, project);
+    let mut forwarders = Vec::new();
+    for service in &project.services {
+        for why in refusals::of_service(project, service, &model.document) {
+            converter.refuse(service, &why);
+        }
+        let mut part = json!({"stack": {}});
+        converter.values(service, &mut part);
+        converter.image(service, &mut part);
+        converter.limits(service, &mut part);
+        forwarders.extend(converter.ports(service, &mut part));
+        converter.relations(service, &mut part);
+        converter.parts.insert(service.name, part);
     }
-    converter.release(&mut app);
-    for service in stack.with_role(Role::Accessory) {
-        let volumes = earlier.accessories.get(&service.key()).map(|it| it.volumes.clone());
-        let accessory = converter.accessory(service, volumes.unwrap_or_default());
-        converter.out.accessories.insert(service.key(), accessory);
+    project.services.iter().for_each(|service| converter.order(service));
+    converter.mount_all();
+    converter.report(model);
+    let Converter { mut parts, refusals, out, .. } = converter;
+    if !refusals.is_empty() {
+        return Err(format!("nothing was changed, because\n  - {}", refusals.join("\n  - ")));
     }
-    stack.services.iter().for_each(|service| converter.relations(service));
-    if model.document["name"] == name {
-        converter.usage.take(&model.document["name"]);
+    let mut app = parts.remove(project.app().name).expect("each service has its settings");
+    app["name"] = name.into();
+    app["annotations"] = deployed::annotations(model);
+    let accessories = project.services.iter().filter_map(|it| Some((it.key(), parts.remove(it.name)?)));
+    for (key, part) in accessories.chain(forwarders) {
+        if !std::mem::replace(&mut app["accessories"][&key], part).is_null() {
+            return Err(format!("two services or ports would be the function `{name}-{key}`: rename one"));
+        }
     }
-    // They hold anchors, which are reported where they are used.
-    for (_, extension) in entries(&model.document).filter(|(key, _)| key.starts_with("x-")) {
-        converter.usage.take(extension);
-    }
-    Converted { app, unused: converter.usage.unused(), passwords: converter.passwords, ..converter.out }
+    Ok((app, out))
 }
 
-impl<'d> Converter<'_, 'd> {
-    pub(super) fn note(&mut self, service: &Service<'_>, text: &str) {
-        self.out.notes.push(format!("warning: service `{}` {text}", service.name));
-    }
+/// Only the secrets.
+pub(super) fn secrets<'d>(dir: &Path, name: &str, model: &'d Model, project: &Project<'d>) -> Composed {
+    let mut converter = Converter::new(dir, name, model, project);
+    project.services.iter().for_each(|service| converter.values(service, &mut json!({})));
+    converter.out
+}
 
-    /// What the app and accessories have in common.
-    fn server(&mut self, service: &Service<'d>, volumes: Vec<VolumeSpec>) -> Part {
-        let mut part = Part { volumes, ..Part::default() };
-        let copies = self.mounts(service, &mut part);
-        self.image(service, &copies, &mut part);
-        self.variables(service, &mut part);
-        self.command(service, &mut part);
-        self.port(service, &mut part);
-        self.limits(service, "", &mut part);
-        let keys = service.keys;
-        if let Some(directory) = keys["working_dir"].as_str() {
-            self.usage.take(&keys["working_dir"]);
-            part.set("container.working_dir", directory);
-        }
-        for limit in [&keys["cpus"], &keys["deploy"]["resources"]["limits"]["cpus"]] {
-            if let Ok(millis @ 1..) =
-                format!("{:.0}", scalar(limit).parse().unwrap_or(0.0_f64) * 1000.0).parse::<u32>()
-            {
-                self.usage.take(limit);
-                part.set("cpu_millis", millis);
-            }
-        }
-        // A start takes as long as it makes progress.
-        self.usage.take(&keys["healthcheck"]["start_period"]);
-        part
-    }
-
-    fn accessory(&mut self, service: &Service<'d>, volumes: Vec<VolumeSpec>) -> Part {
-        let mut part = self.server(service, volumes);
-        let mut aliases: Vec<String> =
-            self.stack.names(service).iter().map(|name| name.to_lowercase()).collect();
-        aliases.retain(|alias| *alias != service.key().to_lowercase());
-        if !aliases.is_empty() {
-            part.set("aliases", aliases);
-        }
-        let keys = service.keys;
-        self.usage.take(&keys["container_name"]);
-        self.usage.take(&keys["hostname"]);
-        entries(&keys["networks"]).for_each(|(_, network)| self.usage.take(&network["aliases"]));
-        part
-    }
-
-    fn worker(&mut self, service: &Service<'d>, app: &mut Part) {
-        let web = self.stack.web();
-        // The words of a worker follow the entrypoint of the app.
-        let is_program = web.is_built()
-            && web.words("entrypoint").is_none()
-            && !matches(r"(?i)^\s*ENTRYPOINT\s", &web.dockerfile_text());
-        let mut words = self.join_app(service, is_program, app);
-        words.extend(if is_program {
-            service.line()
-        } else {
-            service.words("command").unwrap_or_else(|| service.line())
-        });
-        if is_program || service.keys["entrypoint"] == web.keys["entrypoint"] {
-            self.usage.take(&service.keys["entrypoint"]);
-        }
-        let prefix = format!("workers.{}.", service.key());
-        let words = self.without_secrets(service, &words, app).map_or(words, in_shell);
-        app.set(&format!("{prefix}command"), words);
-        for replicas in [&service.keys["scale"], &service.keys["deploy"]["replicas"]] {
-            if let Ok(count) = scalar(replicas).parse::<u32>() {
-                self.usage.take(replicas);
-                app.set(&format!("{prefix}count"), count);
-            }
-        }
-        self.limits(service, &prefix, app);
-    }
-
-    fn release(&mut self, app: &mut Part) {
-        let mut pending = self.stack.with_role(Role::Release);
-        let mut lines = Vec::new();
-        while !pending.is_empty() {
-            let is_due = |service: &&Service<'_>| !pending.iter().any(|other| service.depends_on(other));
-            let next = pending.iter().position(is_due).unwrap_or_default();
-            let service = pending.remove(next);
-            let mut words = self.join_app(service, true, app);
-            // A release runs without the image's entrypoint, which may be the program.
-            if service.words("entrypoint").is_none() {
-                if !service.is_built() {
-                    self.note(
-                        service,
-                        "runs as `release`, without its image's ENTRYPOINT: if its command needs that, repeat it in the service's `entrypoint`",
-                    );
-                }
-                words.extend(service.built_entrypoint());
-            }
-            words.extend(service.line());
-            self.usage.take(&service.keys["entrypoint"]);
-            let plain = || words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ");
-            lines.push(self.without_secrets(service, &words, app).unwrap_or_else(plain));
-        }
-        if !lines.is_empty() {
-            app.set("release", lines.join(" && "));
-        }
-    }
-
-    /// For a service that runs with the app's image and settings. Returns the words that set its own variables, if `is_program`
-    /// says that its command may begin with any program.
-    fn join_app(&mut self, service: &Service<'d>, is_program: bool, app: &mut Part) -> Vec<String> {
-        let web = self.stack.web();
-        for key in ["image", "build", "command"] {
-            self.usage.take(&service.keys[key]);
-        }
-        for key in ["working_dir", "user"].into_iter().filter(|key| service.keys[key] == web.keys[key]) {
-            self.usage.take(&service.keys[key]);
-        }
-        self.shared_mounts(service, app);
-        self.own_variables(service, is_program, app)
-    }
-
-    fn command(&mut self, service: &Service<'d>, part: &mut Part) {
-        let mut entrypoint = service.words("entrypoint");
-        let mut args = service.words("command");
-        let mut line = service.line();
-        if line.first().is_some_and(|word| word.starts_with('-')) {
-            // Options are for the image's entrypoint, which has this name in the official images.
-            line.insert(0, "docker-entrypoint.sh".to_owned());
-        }
-        if let Some(script) = self.without_secrets(service, &line, part) {
-            self.note(
-                service,
-                "has a secret in its command, so `sh` starts it: check that its image allows this",
-            );
-            args = None;
-            *(if entrypoint.is_some() { &mut entrypoint } else { &mut args }) = Some(in_shell(script));
-        }
-        if let Some(words) = entrypoint {
-            part.set("container.entrypoint", words);
-        }
-        if let Some(words) = args {
-            part.set("container.args", words);
-        }
-        self.usage.take(&service.keys["entrypoint"]);
-        self.usage.take(&service.keys["command"]);
-    }
-
-    /// Without a port in the file, the image decides.
-    fn port(&mut self, service: &Service<'d>, part: &mut Part) {
-        let ports = service.ports();
-        let page = service.checked_page();
-        let checked = page.as_ref().map(|(port, _)| *port);
-        let told = service.variable("PORT").and_then(|port| port.parse::<u16>().ok());
-        let expected = self.stack.expected_port(service);
-        let declared = || ports.iter().map(|(port, _)| *port);
-        let port = if service.role == Role::Web {
-            let plain = declared().find(|port| ![22, 443].contains(port));
-            let is_declared = |port: &u16| plain.is_none() || declared().any(|other| other == *port);
-            [service.routed_port(), told, expected, checked].into_iter().flatten().find(is_declared).or(plain)
-        } else {
-            let line = service.line().join(" ");
-            let option = capture(r"--port[= ](\d+)", &line).and_then(|port| port.parse::<u16>().ok());
-            expected.or(told).or(option).or(declared().min()).or(checked)
+impl<'a, 'd> Converter<'a, 'd> {
+    fn new(dir: &'a Path, name: &'a str, model: &'d Model, project: &'a Project<'d>) -> Self {
+        let out = Composed {
+            app: project.app().name.to_owned(),
+            unset: model
+                .trace
+                .is_set
+                .iter()
+                .filter(|(_, is_set)| !**is_set)
+                .map(|(name, _)| name.clone())
+                .collect(),
+            passwords: Passwords::new(project, &model.trace),
+            ..Composed::default()
         };
-        let Some(port) = port else { return };
-        part.set("port", u32::from(port));
-        for (_, entry) in ports.iter().filter(|(other, _)| *other == port) {
-            // An accessory is not published.
-            if service.role == Role::Web || entry.is_string() {
-                self.usage.take(entry);
-            }
-        }
-        if told == Some(port) {
-            self.usage.take(&service.keys["environment"]["PORT"]);
-        }
-        if let Some((_, path)) = page.filter(|(checked, _)| *checked == port) {
-            self.usage.take(&service.keys["healthcheck"]["test"]);
-            // A first page often redirects, which curl accepts and a readiness probe does not.
-            if path != "/" {
-                part.set("readiness_path", path);
-            }
+        Converter {
+            dir,
+            name,
+            document: &model.document,
+            project,
+            parts: BTreeMap::new(),
+            refusals: Vec::new(),
+            out,
         }
     }
 
-    /// The limits that workers have too. `prefix` begins their keys.
-    fn limits(&mut self, service: &Service<'d>, prefix: &str, part: &mut Part) {
-        let keys = service.keys;
-        for limit in [&keys["mem_limit"], &keys["deploy"]["resources"]["limits"]["memory"]] {
-            if let Some(memory_mb) = mebibytes(&scalar(limit)) {
-                self.usage.take(limit);
-                part.set(&format!("{prefix}memory_mb"), memory_mb);
-            }
-        }
-        if let Some(grace) = self.duration_ms(&keys["stop_grace_period"]) {
-            part.set(&format!("{prefix}stop_grace_ms"), grace);
-        }
-        if keys["stop_signal"].as_str().is_some_and(|signal| !matches(r"(?i)\A((SIG)?TERM|15)\z", signal)) {
-            self.note(
-                service,
-                "is stopped with SIGTERM or its image's STOPSIGNAL, not its `stop_signal`: make it finish its work on that signal, or a deployment interrupts it",
-            );
-        }
-        let limit = part.keys.get(&format!("{prefix}memory_mb")).or(part.keys.get("memory_mb"));
-        self.shared_memory(service, limit.and_then(Toml::as_integer).unwrap_or(i64::from(MEMORY_MB)));
+    pub(super) fn note(&mut self, service: &Service<'_>, text: &str) {
+        self.out.notes.push(format!("service `{}` {text}", service.name));
     }
 
-    /// `/dev/shm` has half of an instance's memory. Memory is reserved and billed, so the user decides whether to raise it.
-    fn shared_memory(&mut self, service: &Service<'d>, memory_mb: i64) {
-        let keys = service.keys;
-        let Some(size_mb) = mebibytes(&scalar(&keys["shm_size"])) else { return };
-        let needed_mb = i64::from(size_mb) * 2;
-        if needed_mb <= memory_mb {
-            self.usage.take(&keys["shm_size"]);
+    pub(super) fn refuse(&mut self, service: &Service<'_>, why: &str) {
+        self.refusals.push(format!("service `{}` {why}", service.name));
+    }
+
+    pub(super) fn function_of(&self, service: &Service<'_>) -> String {
+        if self.project.is_app(service) {
+            self.name.to_owned()
         } else {
-            self.note(
-                service,
-                &format!(
-                    "gets only {} MiB in /dev/shm, which is half of its memory: its `shm_size` needs `mem_limit: {needed_mb}m`",
-                    memory_mb / 2
-                ),
-            );
+            format!("{}-{}", self.name, service.key())
         }
     }
 
-    fn duration_ms(&self, value: &'d Value) -> Option<i64> {
-        let duration_ms = muster_quantity::duration::parse_ms(value.as_str()?).ok()?;
-        self.usage.take(value);
-        i64::try_from(duration_ms).ok()
+    pub(super) fn part(&mut self, service: &Service<'_>) -> &mut Value {
+        self.parts.get_mut(service.name).expect("each service has its settings")
     }
 
-    /// Accessories start first, then `release`, then the app and its workers. Only accessories have host names.
-    fn relations(&mut self, service: &Service<'d>) {
-        let stack = self.stack;
-        if let Role::Skipped(reason) = service.role {
-            let mut running = stack.services.iter().filter(|other| !matches!(other.role, Role::Skipped(_)));
-            if let Some(other) = running.find(|other| other.awaits(service, COMPLETED)) {
-                self.out.refusals.push(format!(
-                    "service `{}` waits for `{}` to complete, which cannot run: {reason}\n  \
-                     change that, or remove it from `depends_on` and do its work yourself",
-                    other.name, service.name
-                ));
-            }
-            return self.note(service, &format!("does not run: {reason}"));
-        }
-        if service.checked_page().is_none()
-            && stack.services.iter().any(|other| other.awaits(service, "service_healthy"))
+    fn limits(&mut self, service: &Service<'d>, part: &mut Value) {
+        let keys = service.keys;
+        let resources = &keys["deploy"]["resources"];
+        let size = |given: [&Value; 2]| given.into_iter().find_map(|size| mebibytes(&scalar(size)));
+        let limit_mb = size([&resources["limits"]["memory"], &keys["mem_limit"]]);
+        let reserved_mb = size([&resources["reservations"]["memory"], &keys["mem_reservation"]]);
+        part["memory_mb"] = limit_mb.or(reserved_mb).unwrap_or(MEMORY_MB).into();
+        part["container"]["memory_grows"] = limit_mb.is_none().into();
+        if let Some((limit_mb, shared_mb)) = limit_mb.zip(mebibytes(&scalar(&keys["shm_size"])))
+            && limit_mb / 2 < shared_mb
         {
             self.note(
                 service,
-                "counts as healthy once it accepts a connection, or a query if it is PostgreSQL or Redis: its health check does not run",
+                &format!("gets only {} MiB in /dev/shm, which is half of its memory", limit_mb / 2),
             );
         }
-        for other in stack.services.iter().filter(|other| other.name != service.name) {
-            let is_earlier = matches!(other.role, Role::Accessory | Role::Release)
-                || other.role == Role::Web && service.role == Role::Worker;
-            if is_earlier && service.role != Role::Accessory {
-                self.usage.take(&service.keys["depends_on"][other.name]);
+        let millis =
+            |cores: &Value| format!("{:.0}", scalar(cores).parse::<f64>().ok()? * 1000.0).parse::<u32>().ok();
+        if let Some(millis @ 1..) = millis(&resources["limits"]["cpus"]).or(millis(&keys["cpus"])) {
+            part["cpu_millis"] = millis.into();
+        }
+        if let Some(grace_ms) = duration_ms(&keys["stop_grace_period"]) {
+            part["stop_grace_ms"] = grace_ms.into();
+        }
+        let check = &keys["healthcheck"];
+        let retries = scalar(&check["retries"]).parse::<u64>().unwrap_or(3);
+        let checked_ms = duration_ms(&check["interval"]).unwrap_or(0).saturating_mul(retries);
+        if duration_ms(&check["start_period"]).unwrap_or(0).saturating_add(checked_ms) > CHECKS_FAIL_FOR_MS {
+            part["startup_timeout_ms"] = STARTUP_MAX_MS.into();
+        }
+    }
+
+    /// Sets how a service is reached and when it runs. Returns the accessories that give its further ports a host name.
+    fn ports(&mut self, service: &Service<'d>, part: &mut Value) -> Vec<(String, Value)> {
+        let is_app = self.project.is_app(service);
+        let runs_once = self.project.runs_once(service) && !is_app;
+        let (pages, others): (Vec<_>, Vec<_>) =
+            published(service).into_iter().partition(|it| it.is_http && !runs_once);
+        let publish = |is_local: bool| if is_local { "private" } else { "as_app" };
+        let is_http =
+            !pages.is_empty() || is_routed(service) && !runs_once || is_app && may_have_pages(service);
+        let port = match pages.first() {
+            Some(first) => Some(first.port),
+            None if is_http => service.exposed_port().or(told_port(service)),
+            None if runs_once => Some(0),
+            None => self.awaited_port(service, others.first().map(|it| it.port)),
+        };
+        if let Some(port) = port {
+            part["port"] = port.into();
+        }
+        let count = service.replicas();
+        let may_stop = is_http && !service.always_runs();
+        part["scaling"] = json!({"min": if may_stop { 0 } else { count }, "max": count});
+        if is_app {
+            part["protocol"] = if is_http { "http" } else { "tcp" }.into();
+            part["concurrency"] = TCP_CONCURRENCY.into();
+            part["timeout_ms"] = TIMEOUT_MS.into();
+            part["compress"] = is_http.into();
+        } else if is_http {
+            part["publish"] = publish(pages.first().is_some_and(|it| it.is_local)).into();
+        } else if runs_once {
+            part["stack"]["restart"] = "no".into();
+            part["disposable_files"] = true.into();
+        } else if port == Some(0) && !service.always_runs() {
+            part["stack"]["restart"] = "on_failure".into();
+        }
+
+        let key =
+            if is_app { "scaling".to_owned() } else { format!("accessories.{}.scaling", service.key()) };
+        if may_stop {
+            self.note(
+                service,
+                "stops after five minutes without requests; `restart: always` keeps it running",
+            );
+        } else if is_http {
+            self.note(
+                service,
+                &format!("always runs; `{key}.sleep_after_ms` in function.toml would let it sleep"),
+            );
+        }
+        let function = self.function_of(service);
+        for other in if runs_once { &[][..] } else { &others } {
+            let how = if Some(other.port) == port {
+                format!("reach it with `muster tunnel {function} {}`", other.port)
+            } else {
+                "only the other services reach it".to_owned()
+            };
+            self.note(service, &format!("stays private at its port {}: {how}", other.port));
+        }
+        let forwarder = |port: u16, is_local: bool| {
+            let settings = json!({
+                "command": [FORWARDER, format!("{}:{port}", service.name.to_lowercase())],
+                "port": 8080,
+                "memory_mb": 32,
+                "publish": publish(is_local),
+                "scaling": {"min": 0},
+                "stack": {},
+            });
+            (format!("{}-{port}", service.key()), settings)
+        };
+        pages.iter().skip(1).map(|it| forwarder(it.port, it.is_local)).collect()
+    }
+
+    /// The port at which a private service must listen to be ready, so that a database is not taken for ready while it loads a dump.
+    /// 0 if there is none, and `None` if its image names it.
+    fn awaited_port(&self, service: &Service<'_>, published: Option<u16>) -> Option<u16> {
+        let declared = published.or(service.exposed_port());
+        if service.is_store() {
+            let command = service.words("command").unwrap_or_default();
+            let is_server = service.words("entrypoint").is_none()
+                && command.first().is_none_or(|it| matches(SERVERS, it));
+            let is_certain = is_server && !service.is_based_on("pgbouncer");
+            return if is_certain { told_port(service).or(declared) } else { Some(published.unwrap_or(0)) };
+        }
+        // A worker often has the keys of its web service.
+        let is_copied = |other: &Service<'_>| other.has_image_of(service) && other.exposed_port() == declared;
+        let has_volume = items(&service.keys["volumes"]).any(|mount| mount["type"] == "volume");
+        let is_awaited = published.is_some() || has_volume && !self.project.others(service).any(is_copied);
+        Some(if is_awaited { declared.unwrap_or(0) } else { 0 })
+    }
+
+    fn relations(&self, service: &Service<'d>, part: &mut Value) {
+        let project = self.project;
+        let mut names = project.names(service);
+        if project.is_app(service) {
+            part["stack"]["aliases"] = json!(names);
+        } else {
+            names.remove(&service.key().to_lowercase());
+            part["aliases"] = json!(names);
+        }
+        let own = service.networks();
+        let apart = project.others(service).filter(|other| other.networks().is_disjoint(&own));
+        part["stack"]["apart_from"] = apart.map(|other| project.key_of(other)).collect();
+        if own.iter().all(|network| scalar(&self.document["networks"][network]["internal"]) == "true") {
+            part["egress"] = json!([]);
+        }
+        // Some servers name their files after their host.
+        let host_name = service.keys["hostname"].as_str().unwrap_or(service.name);
+        if service.replicas() == 1 && matches(r"\A[a-zA-Z]([\w.-]{0,61}[a-zA-Z\d])?\z", host_name) {
+            part["container"]["host_name"] = host_name.into();
+        }
+    }
+
+    /// To have started means to be ready, so that no service fails while its database loads. But a health check may need the service
+    /// that waits, so then that waits only for what the other one waits for.
+    fn order(&mut self, service: &Service<'d>) {
+        let project = self.project;
+        let mut after = BTreeSet::new();
+        let mut seen = BTreeSet::new();
+        let mut next = vec![service];
+        while let Some(waiting) = next.pop() {
+            for other in project.others(waiting) {
+                let Some(condition) = waiting.condition_for(other) else { continue };
+                if condition != "service_started" || other.health_command().is_none() || other.is_store() {
+                    after.insert(project.key_of(other));
+                } else if seen.insert(other.name) {
+                    next.push(other);
+                }
             }
-            if other.role == Role::Accessory {
-                let is_link =
-                    |link: &&Value| link.as_str().and_then(|link| link.split(':').next()) == Some(other.name);
-                items(&service.keys["links"]).filter(is_link).for_each(|link| self.usage.take(link));
-            } else if service.port_for(&stack.names(other)).is_some() {
-                self.note(
-                    service,
-                    &format!("connects to `{}`, but only accessories have such a host name", other.name),
-                );
+        }
+        self.part(service)["stack"]["after"] = json!(after);
+    }
+
+    fn report(&mut self, model: &Model) {
+        let project = self.project;
+        for router in &project.routers {
+            match refusals::of_labels(project, router) {
+                Some(why) => self.refuse(router, &why),
+                None => self
+                    .note(router, "does not run, because the nodes pass requests to the services themselves"),
             }
+        }
+        let idle = project.services.iter().map(|service| (service.name, refusals::without_effect(service)));
+        let idle: Vec<_> = idle
+            .filter(|(_, keys)| !keys.is_empty())
+            .map(|(name, keys)| format!("{name} ({})", keys.join(", ")))
+            .collect();
+        if !idle.is_empty() {
+            self.out.notes.push(format!("not used from {}: {}", model.files.join(" with "), idle.join(", ")));
+        }
+        if !model.trace.unset.is_empty() {
+            let unset = listed(&model.trace.unset);
+            self.out
+                .notes
+                .push(format!("these variables are not set, so they are empty, as in Compose: {unset}"));
         }
     }
 }
 
-fn in_shell(line: String) -> Vec<String> {
-    vec!["sh".to_owned(), "-c".to_owned(), format!("exec {line}")]
+/// For the app, if it publishes no HTTP port: a proxy outside of the project may have reached it.
+fn may_have_pages(service: &Service<'_>) -> bool {
+    let may_expose = !service.is_built() || matches(r"(?i)^\s*EXPOSE\s", &service.dockerfile_text());
+    let has_port = service.exposed_port().or(told_port(service)).is_some();
+    !service.is_store()
+        && published(service).is_empty()
+        && (has_port || matches(USUAL_NAMES, service.name) || service.line().is_empty() && may_expose)
 }
 
-/// Interpolation turns numbers into strings.
-fn scalar(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+fn duration_ms(value: &Value) -> Option<u64> {
+    muster_quantity::duration::parse_ms(value.as_str()?).ok()
 }
 
 /// Compose's units are powers of 1024, however they are written.

@@ -1,109 +1,84 @@
-//! The image of a service: from a registry, from its Dockerfile, or from a generated one that adds files and a user.
+//! The image of a service: from a registry, or from its Dockerfile.
 
 use std::path::Path;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::conversion::{Converter, Part};
-use super::mounts::Copied;
-use super::service::{Role, Service};
-use crate::detect::tree::matches;
+use super::conversion::Converter;
+use super::service::{Service, scalar};
+use crate::detect::tree::Tree;
 use crate::detect::usage::{entries, items};
-
-/// The directory of the generated files. They are committed with `function.toml`.
-pub(crate) const GENERATED: &str = "muster-images";
+use crate::detect::{from_sources, helpers};
+use crate::image::default_name;
+use crate::walk::BUILD_DIR;
 
 impl<'d> Converter<'_, 'd> {
-    pub(super) fn image(&mut self, service: &Service<'d>, copies: &[Copied<'_>], part: &mut Part) {
-        self.usage.take(&service.keys["image"]);
-        if service.is_built() {
-            return self.build(service, part);
-        }
-        let user = service.keys["user"]
-            .as_str()
-            .map(str::to_owned)
-            .or(service.keys["user"].as_u64().map(|id| id.to_string()));
-        let user = user.filter(|user| matches(r"\A\w[\w.-]*(:[\w.-]+)?\z", user));
-        // Beside a Dockerfile, the app's `image` would name what that builds.
-        let is_ambiguous = service.role == Role::Web && self.dir.join("Dockerfile").is_file();
-        if copies.is_empty() && user.is_none() && !is_ambiguous
-            || service.image().contains(char::is_whitespace)
-        {
-            return part.set("image", service.image());
-        }
-        // The smallest context, to which the project's `.dockerignore` may not apply.
-        let mut context = copies.first().map_or_else(|| self.dir.join(GENERATED), |copy| copy.source.clone());
-        while !copies.is_empty()
-            && (!context.is_dir() || !copies.iter().all(|copy| copy.source.starts_with(&context)))
-        {
-            if !context.pop() {
-                break;
+    pub(super) fn image(&mut self, service: &Service<'d>, part: &mut Value) {
+        for key in ["working_dir", "user", "stop_signal"] {
+            let value = &service.keys[key];
+            if !value.is_null() && value != "" {
+                part["container"][key] = scalar(value).into();
             }
         }
-        let mut text = format!("FROM {}\n", service.image());
-        for copy in copies {
-            text += &format!("COPY {}\n", json!([relative(&context, &copy.source), copy.target]));
+        if service.is_built() {
+            self.build(service, part);
+        } else {
+            part["image"] = service.image().into();
         }
-        if let Some(user) = user {
-            self.usage.take(&service.keys["user"]);
-            text += &format!("USER {user}\n");
-        }
-        self.warn_of_ignored(service, &context, copies);
-        if copies.iter().any(|copy| copy.source.is_dir()) {
-            self.leave_out_data(&context);
-        }
-        part.set("dockerfile.path", self.generate(service, text));
-        part.set("dockerfile.context", relative(self.dir, &context));
     }
 
-    fn build(&mut self, service: &Service<'d>, part: &mut Part) {
+    fn build(&mut self, service: &Service<'d>, part: &mut Value) {
+        let project = self.project;
         let build = service.build;
-        let path = match build["dockerfile_inline"].as_str() {
-            Some(text) if !self.passwords.is_password("", text) => {
-                self.usage.take(&build["dockerfile_inline"]);
-                self.generate(service, text.to_owned())
-            }
-            _ => relative(self.dir, &service.dockerfile()),
-        };
-        self.leave_out_data(service.context());
-        part.set("dockerfile.path", path);
-        part.set("dockerfile.context", relative(self.dir, service.context()));
+        // Services with the same build have the same package.
+        let mut all = [project.app()].into_iter().chain(&project.services);
+        let first = all.find(|other| other.has_image_of(service)).unwrap_or(service);
+        part["image"] = default_name(&self.function_of(first)).into();
+        let mut path = relative(self.dir, &service.dockerfile());
+        if let Some(text) = build["dockerfile_inline"].as_str() {
+            path = format!("{BUILD_DIR}/compose/{}.Dockerfile", first.key());
+            self.out.files.insert(path.clone(), text.to_owned());
+        }
+        let mut dockerfile = json!({"path": path, "context": relative(self.dir, service.context())});
         if let Some(target) = build["target"].as_str().filter(|target| !target.is_empty()) {
-            part.set("dockerfile.target", target);
+            dockerfile["target"] = target.into();
         }
-        for key in ["context", "dockerfile", "target"] {
-            self.usage.take(&build[key]);
-        }
-        for (name, given) in entries(&build["args"]) {
-            let Some(value) = given.as_str() else { continue };
-            self.usage.take(given);
-            if self.passwords.is_secret(name, value) {
-                part.set("dockerfile.args_from", service.name);
+        for (name, value) in entries(&build["args"]).filter_map(|(name, value)| Some((name, value.as_str()?)))
+        {
+            if self.out.passwords.is_secret(name, value) {
+                let own = self.out.secret_build_args.entry(project.key_of(service)).or_default();
+                own.insert(name.clone(), value.to_owned());
             } else {
-                part.set_in("dockerfile.args", name, value);
+                dockerfile["args"][name] = value.into();
             }
         }
-        let document = self.usage.document;
         for mount in items(&build["secrets"]) {
             let name = mount["source"].as_str().unwrap_or_default();
-            let source = &document["secrets"][name];
-            if let Some(variable) = source["environment"].as_str() {
-                self.usage.take(mount);
-                self.usage.take(source);
-                part.set_in("dockerfile.secrets", mount["target"].as_str().unwrap_or(name), variable);
+            match self.document["secrets"][name]["environment"].as_str() {
+                Some(variable) => {
+                    dockerfile["secrets"][mount["target"].as_str().unwrap_or(name)] = variable.into()
+                }
+                None => self.refuse(
+                    service,
+                    &format!("is built with the secret `{name}` from a file: give that an `environment`"),
+                ),
             }
         }
-    }
-
-    /// Returns the path of a service's generated Dockerfile.
-    fn generate(&mut self, service: &Service<'_>, text: String) -> String {
-        let path = format!("{GENERATED}/{}.Dockerfile", service.key());
-        self.out.files.insert(path.clone(), text);
-        path
+        part["dockerfile"] = dockerfile;
+        if let Some(parts) = django_helper(service.context()) {
+            part["env"][helpers::DJANGO_VARIABLE] = parts.into();
+        }
     }
 }
 
-/// With `/` on every system, so that the file works in every checkout.
+/// Django refuses every host name but those in its settings, which cannot know the one that it gets here.
+fn django_helper(context: &Path) -> Option<String> {
+    let tree = Tree::read(context).ok().filter(|tree| !tree.paths(r"(^|/)manage\.py$").is_empty())?;
+    let found = from_sources(&tree).ok()??;
+    Some(found.more.get(&format!("env.{}", helpers::DJANGO_VARIABLE))?.as_str()?.to_owned())
+}
+
+/// With `/` on every system.
 pub(super) fn relative(from: &Path, to: &Path) -> String {
     let common = from.iter().zip(to).take_while(|(one, other)| one == other).count();
     let up = from.iter().skip(common).map(|_| "..".to_owned());

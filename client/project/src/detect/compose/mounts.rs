@@ -1,21 +1,18 @@
-//! What a service mounts: data becomes a volume, and configuration is copied into its image.
+//! What a service mounts: data becomes a volume, and the files of the project lie over its image.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use muster_api::VolumeSpec;
 use muster_core::volumes::is_database;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::conversion::{Converter, Part};
-use super::images::{GENERATED, relative};
-use super::service::{Role, Service};
-use crate::detect::shell::quote;
+use super::conversion::Converter;
+use super::images::relative;
+use super::refusals;
+use super::service::Service;
+use super::sharing::{Data, Source};
 use crate::detect::tree::{Tree, is_committed, matches};
 use crate::detect::usage::items;
 use crate::detect::volumes::{CODE, DISPOSABLE};
-use crate::image::dockerignore::{self, Dockerignore};
-use crate::image::volume_name;
-use crate::volumes::{add, covers};
 
 /// A bound directory with such a name or target has data, even if it is not empty.
 const DATA: &str = r"(?i)(^|[/_.-])(\w*data|media|storage|uploads|instance|volumes)(/|$)";
@@ -29,144 +26,152 @@ const READ: &str = r"^/(usr/local/)?etc/|^/usr/share/";
 const SYSTEM: &str = r"^/(dev|proc|sys|(var/)?run)(/|$)";
 /// A volume here would hide what later builds install.
 const INSTALLED: &str = r"/\.?(node_modules|vendor|bundle|v?env|next|static|staticfiles|assets)/?$";
-const UNSAVED: &str =
-    "What it writes there ends with each instance: to keep a directory, mount a named volume on it";
-
-/// A file or directory of the project, and its path in an image.
-pub(super) struct Copied<'d> {
-    pub(super) source: PathBuf,
-    pub(super) target: &'d str,
-}
+/// A server keeps its data beside such files.
+const SETTINGS: &str = r"(^|/)\.[^/]*$|\.(conf|cfg|ini|toml|ya?ml|json|xml|env)$";
+const SETTINGS_MAX: usize = 16;
+/// A source with such a name is meant to be a file.
+const FILE: &str = r"\w\.\w{2,8}$|Caddyfile$";
+/// A sandbox has its own.
+const OF_SANDBOX: &str = r"\A/(etc/(localtime|timezone|resolv\.conf)|usr/share/zoneinfo/.*)\z";
 
 impl<'d> Converter<'_, 'd> {
-    /// Adds the volumes, and returns what the image needs.
-    pub(super) fn mounts(&mut self, service: &Service<'d>, part: &mut Part) -> Vec<Copied<'d>> {
-        let mut copies = Vec::new();
-        for mount in items(&service.keys["volumes"]) {
-            if has_data(self.dir, service, mount) {
-                self.volume(service, mount, part);
-            } else if let Some(source) =
-                mount["source"].as_str().filter(|path| mount["type"] == "bind" && is_within(self.dir, path))
-            {
-                copies.extend(self.copy(service, mount, source.into()));
-            }
-        }
-        let document = self.usage.document;
-        for mount in items(&service.keys["configs"]) {
-            let name = mount["source"].as_str().unwrap_or_default();
-            let config = &document["configs"][name];
-            let source = if let Some(path) = config["file"].as_str().filter(|path| is_within(self.dir, path))
-            {
-                PathBuf::from(path)
-            } else if config["content"].as_str().is_some_and(|text| self.passwords.is_password("", text)) {
-                self.out.refusals.push(format!(
-                    "the config `{name}` has a password, which would be written into the project and an image\n  \
-                     pass the password in a variable, or the file in `secrets`"
-                ));
-                continue;
-            } else if let Some(text) = config["content"].as_str()
-                && matches(r"\A\w[\w.-]*\z", name)
-                && !service.is_built()
-            {
-                let path = format!("{GENERATED}/{name}");
-                self.out.files.insert(path.clone(), text.to_owned());
-                self.dir.join(path)
-            } else {
-                continue;
-            };
-            if let Some(copy) = self.copy(service, mount, source) {
-                self.usage.take(config);
-                copies.push(copy);
-            }
-        }
-        copies
-    }
-
-    /// A worker or a release has the volumes and the image of the app.
-    pub(super) fn shared_mounts(&mut self, service: &Service<'d>, app: &mut Part) {
-        let web = self.stack.web();
-        for key in ["volumes", "configs"] {
-            for mount in items(&service.keys[key]) {
-                if has_data(self.dir, service, mount) {
-                    self.volume(service, mount, app);
-                } else if !web.is_built()
-                    && mount["type"] != "volume"
-                    && items(&web.keys[key]).any(|other| other == mount)
-                {
-                    self.usage.take(mount);
+    pub(super) fn mount_all(&mut self) {
+        let project = self.project;
+        let mut data = Vec::new();
+        for service in &project.services {
+            let mut part = self.part(service).take();
+            for mount in items(&service.keys["volumes"]) {
+                let target = mount["target"].as_str().unwrap_or_default();
+                let is_read_only = mount["read_only"] == true;
+                let source = self.mount(service, mount, &mut part);
+                if is_read_only && (source.is_some() || part["container"]["mounts"].get(target).is_some()) {
+                    push(&mut part["container"]["read_only"], target.into());
                 }
+                data.extend(source.map(|source| Data { service, source, target, is_read_only }));
+            }
+            items(&service.keys["configs"]).for_each(|mount| self.config(service, mount, &mut part));
+            if let Some(container) = part["container"].as_object_mut() {
+                container.retain(|_, value| !value.is_null());
+            }
+            *self.part(service) = part;
+            if service.is_built() {
+                self.leave_out_data(service.context());
+            }
+        }
+        self.add_volumes(&data);
+    }
+
+    pub(super) fn mount_text(&mut self, part: &mut Value, target: &str, label: &str, text: &str) {
+        part["container"]["mounts"][target] = label.into();
+        self.out.contents.insert(label.to_owned(), text.to_owned());
+    }
+
+    /// Adds the files of the project. Returns the source if it needs a volume.
+    fn mount(&mut self, service: &Service<'d>, mount: &'d Value, part: &mut Value) -> Option<Source<'d>> {
+        let source = mount["source"].as_str().unwrap_or_default();
+        let target = mount["target"].as_str()?;
+        let users = || {
+            let all = self.project.services.iter();
+            let mounts = all.flat_map(|user| items(&user.keys["volumes"]).map(move |mount| (user, mount)));
+            mounts.filter(|(_, other)| !source.is_empty() && other["source"] == source)
+        };
+        let is_data =
+            has_data(self.dir, service, mount) || users().any(|(user, it)| has_data(self.dir, user, it));
+        match mount["type"].as_str() {
+            Some("bind")
+                if matches(OF_SANDBOX, source) || refusals::of_mount(mount, self.document).is_some() =>
+            {
+                None
+            }
+            Some("bind") if is_data => {
+                self.out.data.insert(source.into());
+                Some(Source::Bound(source))
+            }
+            Some("bind") => self.bind(service, mount, part),
+            Some("tmpfs") => None,
+            _ if source.is_empty() && is_data => Some(Source::Anonymous(service.name, target)),
+            // Services also share what one of them has built, or a socket.
+            _ if is_data
+                || (users().count() > 1 || mount["read_only"] == true && !source.is_empty())
+                    && !matches("/(node_modules|vendor)$", target) =>
+            {
+                Some(Source::Named(source))
+            }
+            // It keeps a directory of the image from being hidden.
+            _ => {
+                if service.binds().iter().any(|(_, outer)| Path::new(target).starts_with(outer)) {
+                    part["container"]["mounts"][target] = target.into();
+                }
+                None
             }
         }
     }
 
-    fn volume(&mut self, service: &Service<'d>, mount: &'d Value, part: &mut Part) {
-        let target = mount["target"].as_str().unwrap_or_default();
-        let count = part.volumes.len();
-        self.place(mount, &mut part.volumes);
-        if !part.volumes.iter().any(|volume| covers(volume, target)) {
-            return self.note(
-                service,
-                &format!("gets no volume at `{target}`, because it has too many or nested ones"),
+    fn bind(&mut self, service: &Service<'d>, mount: &'d Value, part: &mut Value) -> Option<Source<'d>> {
+        let source = mount["source"].as_str()?;
+        let target = mount["target"].as_str()?;
+        let path = Path::new(source);
+        let shown = if path.starts_with(self.dir) { relative(self.dir, path) } else { source.to_owned() };
+        if !path.exists() && !matches(FILE, source) {
+            // Docker would create it. The server that had one outside of the project is not at hand.
+            if !path.starts_with(self.dir) && mount["read_only"] == true {
+                self.refuse(
+                    service,
+                    &format!("reads {source} of its host, which is not here: copy that into the project"),
+                );
+            }
+            return (!matches(SYSTEM, target) && target != "/tmp").then_some(Source::Bound(source));
+        }
+        if !is_within(self.dir, source) {
+            let why = if path.exists() {
+                "is outside of the project, and so not uploaded: copy it in"
+            } else {
+                "does not exist"
+            };
+            self.refuse(service, &format!("mounts {shown}, which {why}"));
+            return None;
+        }
+        let is_written = path.is_dir()
+            && mount["read_only"] != true
+            && !matches(READ, target)
+            && !target.contains("initdb.d");
+        if is_written && let Some(files) = settings_in(path) {
+            for file in files {
+                part["container"]["mounts"][format!("{target}/{file}")] = format!("{shown}/{file}").into();
+            }
+            return Some(Source::Beside(source));
+        }
+        if is_written {
+            let text = format!(
+                "gets {shown} at {target} anew with each start: mount a named volume on each directory there that it writes"
             );
+            self.note(service, &text);
         }
-        self.usage.take(mount);
-        let Some(source) = mount["source"].as_str() else { return };
-        let document = self.usage.document;
-        self.usage.enter(&document["volumes"][source]);
-        let stack = self.stack;
-        let is_apart = |other: &&Service<'_>| {
-            other.name != service.name
-                && [other.role, service.role].contains(&Role::Accessory)
-                && items(&other.keys["volumes"]).any(|theirs| theirs["source"] == source)
-        };
-        if let Some(other) = stack.services.iter().find(is_apart) {
-            self.note(service, &format!("does not share its volume at `{target}` with `{}`", other.name));
-        }
-        // An import replaces all files, so it is only for a new volume.
-        if let Some(new) = part.volumes.get(count).filter(|new| new.path == target)
-            && mount["type"] == "bind"
-            && has_files(source)
-        {
-            let suffix =
-                if service.role == Role::Accessory { format!("-{}", service.key()) } else { String::new() };
-            let command =
-                format!("muster volume import {}{suffix}/{} {}", self.name, new.name, quote(source));
-            self.note(
-                service,
-                &format!("gets a new volume at `{target}`, without the data on this machine\n  to upload it, stop Compose and run: {command}"),
-            );
-        }
+        part["container"]["mounts"][target] = shown.into();
+        None
     }
 
-    /// A volume is named after Compose's volume, or else its path. So its data follows it, whatever the order of the mounts.
-    fn place(&self, mount: &Value, volumes: &mut Vec<VolumeSpec>) {
-        let target = mount["target"].as_str().unwrap_or_default();
-        let named = mount["source"].as_str().filter(|name| mount["type"] == "volume" && !name.is_empty());
-        let label = named.unwrap_or(target);
-        let is_mounted_at = |path: &str| {
-            let mut all = self.stack.services.iter().flat_map(|service| items(&service.keys["volumes"]));
-            all.any(|other| other["target"] == path && other["source"] == mount["source"])
-        };
-        let own = volume_name(label, |_| false);
-        if let Some(moved) =
-            volumes.iter_mut().find(|it| named.is_some() && it.name == own && !is_mounted_at(&it.path))
-        {
-            return target.clone_into(&mut moved.path);
-        }
-        let name = volume_name(label, |name| volumes.iter().any(|other| other.name == name));
-        let count = volumes.len();
-        add(volumes, target);
-        if let Some(new) = volumes.get_mut(count) {
-            new.name = name;
+    fn config(&mut self, service: &Service<'d>, mount: &Value, part: &mut Value) {
+        let Some((name, target)) = mount["source"].as_str().zip(mount["target"].as_str()) else { return };
+        let config = &self.document["configs"][name];
+        if let Some(path) = config["file"].as_str().filter(|path| is_within(self.dir, path)) {
+            part["container"]["mounts"][target] = relative(self.dir, path.as_ref()).into();
+        } else if let Some(text) = config["content"].as_str() {
+            self.mount_text(part, target, &format!("config:{name}"), text);
+        } else {
+            self.refuse(
+                service,
+                &format!("has the config `{name}`, which is neither a file of the project nor has a content"),
+            );
         }
     }
 
     /// Keeps the data of all services out of a build, through the `.dockerignore` of its context.
-    pub(super) fn leave_out_data(&mut self, context: &Path) {
+    fn leave_out_data(&mut self, context: &Path) {
         let file = context.join(".dockerignore");
         let earlier = std::fs::read_to_string(&file).unwrap_or_default();
         let mut text = earlier.clone();
-        for service in &self.stack.services {
+        for service in &self.project.services {
             for mount in items(&service.keys["volumes"]).filter(|mount| mount["type"] == "bind") {
                 let source = mount["source"].as_str().unwrap_or_default();
                 let path = relative(context, Path::new(source));
@@ -191,67 +196,23 @@ impl<'d> Converter<'_, 'd> {
             self.out.files.insert(relative(self.dir, &file), text);
         }
     }
+}
 
-    /// Compose mounts a file whatever `.dockerignore` says, but `COPY` skips it without a word.
-    pub(super) fn warn_of_ignored(&mut self, service: &Service<'_>, context: &Path, copies: &[Copied<'_>]) {
-        let rules = Dockerignore::read(&context.join(dockerignore::NAME));
-        let mut files = Vec::new();
-        // The rules in a mounted directory are meant for its files.
-        for copy in copies.iter().filter(|copy| copy.source != context) {
-            if !copy.source.is_dir() {
-                files.push(copy.source.clone());
-            } else if let Ok(tree) = Tree::read(&copy.source) {
-                files.extend(tree.paths(".").into_iter().map(|path| copy.source.join(path)));
-            }
-        }
-        for other in &self.stack.services {
-            for mount in items(&other.keys["volumes"]).filter(|mount| has_data(self.dir, other, mount)) {
-                if let Some(data) = mount["source"].as_str().filter(|_| mount["type"] == "bind") {
-                    files.retain(|file| !file.starts_with(data));
-                }
-            }
-        }
-        if let Some(path) =
-            files.iter().map(|file| relative(context, file)).find(|path| rules.excludes(Path::new(path)))
-        {
-            let file = relative(self.dir, &context.join(".dockerignore"));
-            self.note(
-                service,
-                &format!("does not get the mounted files that {file} lists, such as `{path}`\n  to include one, end that file with a line such as: !{path}"),
-            );
-        }
+/// Adds an item to a list, which may not exist yet, unless it has it.
+pub(super) fn push(list: &mut Value, item: Value) {
+    match list.as_array_mut() {
+        Some(items) if items.contains(&item) => {}
+        Some(items) => items.push(item),
+        None => *list = json!([item]),
     }
+}
 
-    /// An image that is built has the project's files already, and mounts them only for development.
-    fn copy(&mut self, service: &Service<'d>, mount: &'d Value, source: PathBuf) -> Option<Copied<'d>> {
-        let target = mount["target"].as_str()?;
-        let is_written = source.is_dir()
-            && mount["read_only"] != true
-            && !matches(READ, target)
-            && !target.contains("initdb.d");
-        if service.is_built() {
-            let unsaved = if is_written { format!(". {UNSAVED}") } else { String::new() };
-            self.note(service, &format!("has only what its Dockerfile puts at `{target}`{unsaved}"));
-            return None;
-        }
-        if is_written {
-            self.note(service, &format!("gets a copy of the files at `{target}`. {UNSAVED}"));
-        }
-        // A mount hides the image's own files, but `COPY` cannot remove them.
-        if target.trim_end_matches('/') == "/etc/nginx/conf.d" && !source.join("default.conf").exists() {
-            let empty = relative(self.dir, &source.join("default.conf"));
-            self.note(
-                service,
-                &format!("keeps the image's default.conf, whose welcome page may answer in place of your site\n  to replace it, create an empty {empty}"),
-            );
-        }
-        // A Dockerfile would expand these.
-        if matches(r"[$*?\[\n]", &format!("{}{target}", source.display())) {
-            return None;
-        }
-        self.usage.take(mount);
-        Some(Copied { source, target })
-    }
+/// The files of a directory that has only a few settings.
+fn settings_in(directory: &Path) -> Option<Vec<String>> {
+    let tree = Tree::read(directory).ok()?;
+    let files = tree.paths(".");
+    let is_such = files.len() <= SETTINGS_MAX && files.iter().all(|file| matches(SETTINGS, file));
+    is_such.then(|| files.into_iter().map(str::to_owned).collect())
 }
 
 /// Whether an entry of `volumes` is for what the service writes and must keep.
@@ -312,7 +273,7 @@ fn has_committed(directory: &Path) -> bool {
 }
 
 /// Hidden files such as `.gitkeep` do not count. A database's directory often cannot be read.
-fn has_files(source: &str) -> bool {
+pub(super) fn has_files(source: &str) -> bool {
     let is_closed = Path::new(source).exists() && std::fs::read_dir(source).is_err();
     is_closed || names_in(source).iter().any(|name| !name.starts_with('.'))
 }

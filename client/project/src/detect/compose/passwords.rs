@@ -1,4 +1,4 @@
-//! Tells which values must not be written to `function.toml`. A setting that is taken for a secret still works.
+//! Tells which values must not be written into a spec. A setting that is taken for a secret still works.
 
 use std::collections::BTreeSet;
 
@@ -6,8 +6,8 @@ use data_encoding::HEXLOWER;
 use percent_encoding::percent_decode_str;
 use sha2::{Digest, Sha256};
 
-use super::roles::{Stack, is_store};
-use super::service::{Role, Service};
+use super::publishing::Project;
+use super::service::Service;
 use crate::compose::Trace;
 use crate::detect::tree::{capture, matches, regex};
 
@@ -30,7 +30,7 @@ const DISTINCT_MIN: usize = 4;
 /// The length from which a word of letters and digits is taken for a key.
 const KEY_LENGTH: usize = 24;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Passwords {
     /// Those that are not also the name of something, as `postgres` often is.
     distinct: BTreeSet<String>,
@@ -39,23 +39,26 @@ pub(super) struct Passwords {
 }
 
 impl Passwords {
-    pub(super) fn new(stack: &Stack<'_>, trace: &Trace) -> Self {
+    pub(super) fn new(project: &Project<'_>, trace: &Trace) -> Self {
         let referenced = trace.used.iter().filter(|(name, value)| is_named_secret(name, value));
         let mut distinct: BTreeSet<String> = referenced.map(|(_, value)| value.clone()).collect();
         let mut of_accessories = BTreeSet::new();
-        for service in &stack.services {
+        for service in &project.services {
             let own = of_service(service);
             // What only one service knows may open something elsewhere, as the token of a tunnel does.
             let is_shared = |password: &&String| {
-                let mut others = stack.services.iter().filter(|other| other.name != service.name);
+                let mut others = project.services.iter().filter(|other| other.name != service.name);
                 others.any(|other| other.variables().iter().any(|(_, value)| holds(value, password)))
             };
-            if service.role == Role::Accessory && (!service.is_built() || is_store(service)) {
-                of_accessories.extend(own.iter().filter(|it| is_store(service) || is_shared(it)).cloned());
+            if !project.is_app(service)
+                && !service.has_image_of(project.app())
+                && (!service.is_built() || service.is_store())
+            {
+                of_accessories.extend(own.iter().filter(|it| service.is_store() || is_shared(it)).cloned());
             }
             distinct.extend(own);
         }
-        for service in &stack.services {
+        for service in &project.services {
             distinct.retain(|password| {
                 password != service.name && !holds(&service.image().replace('-', " "), password)
             });
@@ -80,8 +83,7 @@ impl Passwords {
             || value.split(|letter: char| !letter.is_ascii_alphanumeric()).any(is_key)
     }
 
-    /// For values that cannot become secrets, so that a checksum must not be taken for one.
-    pub(super) fn is_password(&self, name: &str, value: &str) -> bool {
+    fn is_password(&self, name: &str, value: &str) -> bool {
         is_named_secret(name, value)
             || matches(HASH, value)
             || capture(EMBEDDED, value).is_some_and(|password| !matches(SWITCH, password))

@@ -1,42 +1,21 @@
 //! What one service of a Compose file declares.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::detect::tree::{self, capture, matches};
+use crate::detect::tree::{self, matches};
 use crate::detect::usage::{entries, items};
 
-/// The condition with which services wait for a one-off command.
-pub(super) const COMPLETED: &str = "service_completed_successfully";
-/// The base image of a Dockerfile's stage, and its name.
-const STAGE: &str = r"(?i)\A\s*FROM\s+(?:--\S+\s+)*(\S+)(?:\s+AS\s+(\S+))?\s*\z";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    Web,
-    Worker,
-    Release,
-    Accessory,
-    /// With the reason.
-    Skipped(&'static str),
-}
+/// Images and services that are published for a developer's clients, and never for visitors.
+const STORES: &str = r"(^|/)(db|database|cache|postgres(ql)?|postgis|pgvector|pgbouncer|timescaledb(-ha)?|mysql(-server)?|mariadb|mongo(db)?|mssql/server|redis(-stack(-server)?)?|valkey|keydb|dragonfly|memcached|rabbitmq|nats|etcd|(cp-)?(kafka|zookeeper)|elasticsearch|opensearch|solr|clickhouse(-server)?|couchdb|cassandra|neo4j|influxdb|qdrant|cockroach)(:|@|$)";
 
 pub(super) struct Service<'d> {
     pub(super) name: &'d str,
     pub(super) keys: &'d Value,
     /// Its own, or that of the service which builds its `image`.
     pub(super) build: &'d Value,
-    pub(super) role: Role,
-    /// The text of the configuration files that it mounts.
-    pub(super) mounted: String,
-}
-
-/// One stage of a Dockerfile.
-struct Stage<'t> {
-    /// Empty if it has none.
-    name: &'t str,
-    entrypoint: Option<Vec<String>>,
 }
 
 impl<'d> Service<'d> {
@@ -47,18 +26,10 @@ impl<'d> Service<'d> {
         let builder = entries(&document["services"]).map(|(_, other)| other).find(is_builder);
         let build =
             if keys["build"].is_object() { &keys["build"] } else { &builder.unwrap_or(keys)["build"] };
-        let mut service = Service { name, keys, build, role: Role::Accessory, mounted: String::new() };
-        for (source, _) in service.binds() {
-            let inside = std::fs::read_dir(source).into_iter().flatten().flatten().map(|entry| entry.path());
-            let is_configuration =
-                |path: &PathBuf| matches(r"(\.(conf|cfg|template)|Caddyfile)$", &path.to_string_lossy());
-            let files = inside.chain([PathBuf::from(source)]).filter(is_configuration);
-            service.mounted.extend(files.map(|path| tree::read(&path)));
-        }
-        service
+        Service { name, keys, build }
     }
 
-    /// Its name as a key of `workers` or `accessories`.
+    /// Its name as a key of `accessories`.
     pub(super) fn key(&self) -> String {
         self.name.replace(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_', "-")
     }
@@ -87,14 +58,24 @@ impl<'d> Service<'d> {
         self.build["dockerfile_inline"].as_str().map_or_else(|| tree::read(&self.dockerfile()), str::to_owned)
     }
 
+    /// Whether the pattern matches its image, or the base of its Dockerfile's last stage.
+    pub(super) fn is_based_on(&self, pattern: &str) -> bool {
+        let text = self.dockerfile_text();
+        let base = tree::regex(r"(?i)^\s*FROM\s+(?:--\S+\s+)*(\S+)").captures_iter(&text).last();
+        matches(pattern, base.as_ref().map_or(self.image(), |base| &base[1]))
+    }
+
+    /// Whether it is a database, a cache or a broker, or has the image of one.
+    pub(super) fn is_store(&self) -> bool {
+        self.is_based_on(STORES) || self.is_built() && matches(STORES, self.name)
+    }
+
     pub(super) fn has_image_of(&self, other: &Service<'_>) -> bool {
-        if !self.is_built() || !other.is_built() {
-            return self.is_built() == other.is_built() && self.image() == other.image();
+        if self.is_built() || other.is_built() {
+            self.build == other.build
+        } else {
+            self.image() == other.image()
         }
-        self.dockerfile() == other.dockerfile()
-            && ["context", "target", "args", "dockerfile_inline"]
-                .iter()
-                .all(|key| self.build[key] == other.build[key])
     }
 
     /// `command` or `entrypoint`, if it is set.
@@ -102,17 +83,22 @@ impl<'d> Service<'d> {
         Some(self.keys[key].as_array()?.iter().filter_map(Value::as_str).map(str::to_owned).collect())
     }
 
-    /// The entrypoint that its Dockerfile names as a list.
-    pub(super) fn built_entrypoint(&self) -> Vec<String> {
-        let target = self.build["target"].as_str().filter(|target| !target.is_empty());
-        let words = stage_entrypoint(&self.dockerfile_text(), target).unwrap_or_default();
-        // `[""]` resets the entrypoint of a base image.
-        if words == [""] { Vec::new() } else { words }
-    }
-
     /// `entrypoint` and `command` together.
     pub(super) fn line(&self) -> Vec<String> {
         ["entrypoint", "command"].iter().filter_map(|key| self.words(key)).flatten().collect()
+    }
+
+    pub(super) fn health_command(&self) -> Option<Vec<String>> {
+        let check = &self.keys["healthcheck"];
+        let words: Vec<String> = items(&check["test"]).map(scalar).collect();
+        match words.split_first() {
+            _ if scalar(&check["disable"]) == "true" => None,
+            Some((kind, rest)) if kind == "CMD" => Some(rest.to_vec()),
+            Some((kind, rest)) if kind == "CMD-SHELL" => {
+                Some(vec!["/bin/sh".into(), "-c".into(), rest.join(" ")])
+            }
+            _ => None,
+        }
     }
 
     pub(super) fn variables(&self) -> Vec<(&'d str, &'d str)> {
@@ -124,107 +110,47 @@ impl<'d> Service<'d> {
         self.keys["environment"][name].as_str()
     }
 
+    pub(super) fn labels(&self) -> impl Iterator<Item = (&'d str, &'d str)> + use<'d> {
+        entries(&self.keys["labels"]).map(|(name, value)| (name.as_str(), value.as_str().unwrap_or_default()))
+    }
+
     /// The source and the target of each bind mount.
     pub(super) fn binds(&self) -> Vec<(&'d str, &'d str)> {
         let binds = items(&self.keys["volumes"]).filter(|mount| mount["type"] == "bind");
         binds.filter_map(|mount| Some((mount["source"].as_str()?, mount["target"].as_str()?))).collect()
     }
 
-    /// Each TCP port of `ports` and `expose`, with its entry.
-    pub(super) fn ports(&self) -> Vec<(u16, &'d Value)> {
-        let published = items(&self.keys["ports"]).filter(|entry| entry["protocol"] != "udp");
-        let published =
-            published.filter_map(|entry| Some((u16::try_from(entry["target"].as_u64()?).ok()?, entry)));
-        let exposed = items(&self.keys["expose"])
-            .filter_map(|entry| Some((entry.as_str()?.trim_end_matches("/tcp").parse::<u16>().ok()?, entry)));
-        published.chain(exposed).collect()
+    pub(super) fn exposed_port(&self) -> Option<u16> {
+        items(&self.keys["expose"]).find_map(|entry| entry.as_str()?.trim_end_matches("/tcp").parse().ok())
     }
 
-    /// The port in a label for a proxy such as Traefik.
-    pub(super) fn routed_port(&self) -> Option<u16> {
-        let mut labels = entries(&self.keys["labels"]);
-        labels.find(|(name, _)| name.ends_with(".loadbalancer.server.port"))?.1.as_str()?.parse().ok()
+    pub(super) fn replicas(&self) -> u32 {
+        let given = [&self.keys["scale"], &self.keys["deploy"]["replicas"]];
+        given.into_iter().find_map(|count| scalar(count).parse().ok()).unwrap_or(1)
     }
 
-    /// Whether clients outside of the project reach it.
-    pub(super) fn is_published(&self) -> bool {
-        items(&self.keys["ports"]).next().is_some()
-            || entries(&self.keys["labels"]).any(|(name, _)| name.starts_with("traefik.http.routers."))
+    /// Whether it starts again even after the exit code 0.
+    pub(super) fn always_runs(&self) -> bool {
+        let policy = &self.keys["deploy"]["restart_policy"];
+        matches(r"\A(always|unless-stopped)\z", &scalar(&self.keys["restart"]))
+            || policy.is_object() && policy["condition"].as_str().is_none_or(|condition| condition == "any")
     }
 
-    /// The port and the path of a health check that requests a page.
-    pub(super) fn checked_page(&self) -> Option<(u16, String)> {
-        const LOCAL: &str = r#"(?:http://|\s)(?:localhost|127\.0\.0\.1|0\.0\.0\.0)(?::(\d+))?(/[\w/.~?=%-]*)?(?:[\s"'`);]|$)"#;
-        let check = &self.keys["healthcheck"];
-        let line = items(&check["test"]).filter_map(Value::as_str).collect::<Vec<_>>().join(" ");
-        if check["disable"] == true || !matches(r"http://|\b(curl|wget)\b", &line) {
-            return None;
-        }
-        let url = tree::regex(LOCAL).captures(&line)?;
-        let port = url.get(1).map_or("80", |port| port.as_str()).parse().ok()?;
-        Some((port, url.get(2).map_or("/", |path| path.as_str()).to_owned()))
+    /// The condition with which it waits for the other to start. Links imply one.
+    pub(super) fn condition_for(&self, other: &Service<'_>) -> Option<&'d str> {
+        let mut links = items(&self.keys["links"]).filter_map(|link| link.as_str()?.split(':').next());
+        let implied = links.any(|name| name == other.name).then_some("service_started");
+        let stated = self.keys["depends_on"].get(other.name);
+        stated.map(|it| it["condition"].as_str().unwrap_or("service_started")).or(implied)
     }
 
-    pub(super) fn depends_on(&self, other: &Service<'_>) -> bool {
-        self.keys["depends_on"].get(other.name).is_some()
-    }
-
-    pub(super) fn awaits(&self, other: &Service<'_>, condition: &str) -> bool {
-        self.keys["depends_on"][other.name]["condition"] == condition
-    }
-
-    /// Whether its settings have one of these host names.
-    pub(super) fn mentions(&self, hosts: &[String]) -> bool {
-        let pattern = format!(r"(^|[@/=,\s])({})(:|/|;|$)", alternatives(hosts));
-        matches(&pattern, &self.settings())
-    }
-
-    /// The port at which its settings expect one of these hosts.
-    pub(super) fn port_for(&self, hosts: &[String]) -> Option<u16> {
-        let names = alternatives(hosts);
-        let settings = self.settings();
-        let in_address = capture(&format!(r"(?:^|[@/=,\s])(?:{names})[:,](\d+)(?:[/?,;\s]|$)"), &settings);
-        let in_variable = self.variables().into_iter().find_map(|(name, value)| {
-            let prefix = capture("(.*)HOST(?:NAME)?$", name)?;
-            if hosts.iter().any(|host| host == value) {
-                self.variable(&format!("{prefix}PORT"))
-            } else {
-                None
-            }
-        });
-        // Brokers expose several ports, and clients leave this one out.
-        let of_scheme = matches(&format!(r"amqp://(\S*@)?({names})(/|$)"), &settings).then_some("5672");
-        in_address.or(in_variable).or(of_scheme)?.parse().ok()
-    }
-
-    fn settings(&self) -> String {
-        let mut lines = self.line();
-        lines.extend(self.variables().into_iter().map(|(_, value)| value.to_owned()));
-        lines.join("\n") + "\n" + &self.mounted
+    pub(super) fn networks(&self) -> BTreeSet<&'d str> {
+        let listed: BTreeSet<&str> = entries(&self.keys["networks"]).map(|(name, _)| name.as_str()).collect();
+        if listed.is_empty() { ["default"].into() } else { listed }
     }
 }
 
-/// The entrypoint of the stage `target`, or of the last one. A stage inherits that of its base.
-fn stage_entrypoint(dockerfile: &str, target: Option<&str>) -> Option<Vec<String>> {
-    let without_comments = tree::regex(r"^[ \t]*#.*\n").replace_all(dockerfile, "");
-    let text = tree::regex(r"\\[ \t\r]*\n").replace_all(&without_comments, "");
-    let from = tree::regex(STAGE);
-    let instruction = tree::regex(r"(?i)\A\s*ENTRYPOINT\s+(.*)");
-    let mut stages: Vec<Stage<'_>> = Vec::new();
-    for line in text.lines() {
-        if let Some(found) = from.captures(line) {
-            let base = &found[1];
-            let earlier = stages.iter().find(|stage| stage.name.eq_ignore_ascii_case(base));
-            let entrypoint = earlier.and_then(|stage| stage.entrypoint.clone());
-            stages.push(Stage { name: found.get(2).map_or("", |name| name.as_str()), entrypoint });
-        } else if let Some(found) = instruction.captures(line) {
-            stages.last_mut()?.entrypoint = serde_json::from_str(&found[1]).ok();
-        }
-    }
-    let is_target = |stage: &Stage<'_>| target.is_none_or(|name| stage.name.eq_ignore_ascii_case(name));
-    stages.into_iter().rfind(is_target)?.entrypoint
-}
-
-fn alternatives(hosts: &[String]) -> String {
-    hosts.iter().map(|host| regex_lite::escape(host)).collect::<Vec<_>>().join("|")
+/// Interpolation turns numbers into strings.
+pub(super) fn scalar(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }

@@ -1,16 +1,18 @@
 use std::fs;
 
+use muster_api::{FunctionSpec, Publish, Restart};
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::*;
-use crate::function_file;
+use crate::function_file::{self, FunctionFile};
 use crate::tests::folder;
 
 type Files<'a> = &'a [(&'a str, &'a str)];
 
 const DOCKERFILE: (&str, &str) = ("Dockerfile", "FROM a");
 const SHOP: &str = r#"
+name: shop
 x-shared: &shared
   DATABASE_URL: postgres://shop:${SHOP_DB_PASSWORD}@shop_db:5432/shop
   MAPS_TOKEN: token-of-maps
@@ -20,20 +22,24 @@ services:
   site:
     build: {context: ., target: runtime, args: {VERSION: 3, NPM_TOKEN: token-of-npm}}
     ports: ["80:8000"]
+    restart: unless-stopped
     environment: {<<: *shared, PORT: 8000}
-    volumes: ["uploads:/app/uploads", ".:/app", /app/node_modules]
+    volumes: ["uploads:/app/uploads"]
     healthcheck: {test: "curl -f http://localhost:8000/up || exit 1"}
     depends_on: {shop_db: {condition: service_healthy}, prepare: {condition: service_completed_successfully}}
-    cap_add: [SYS_ADMIN]
     stop_signal: SIGINT
+    logging: {driver: local}
   mail:
     build: {context: ., target: runtime, args: {VERSION: 3, NPM_TOKEN: token-of-npm}}
+    entrypoint: [tini, --]
     command: send --queue mail
+    user: "1000:1000"
     environment: {<<: *shared, ROLE: mail}
     deploy: {replicas: 2, resources: {limits: {memory: 1.5G}}}
   prepare:
-    build: {context: ., target: runtime, args: {VERSION: 3, NPM_TOKEN: token-of-npm}}
+    image: flyway
     command: [migrate, all of it]
+    depends_on: [shop_db]
   shop_db:
     image: postgres:17
     container_name: Shop.Postgres
@@ -43,281 +49,183 @@ services:
   cache:
     image: redis
     command: redis-server --requirepass redis
-  adminer: {image: adminer, ports: ["8080:8080"], depends_on: [shop_db]}
+  adminer: {image: adminer, ports: ["127.0.0.1:8080:8080"], depends_on: [shop_db]}
 volumes: {uploads: }
 "#;
 
-/// A project whose function file has been written.
-struct Written {
+/// A project as `muster up` reads it.
+struct Read {
     dir: TempDir,
-    spec: FunctionSpec,
-    text: String,
+    file: FunctionFile,
 }
 
-impl Written {
-    fn new(files: Files<'_>) -> Written {
+impl Read {
+    fn new(files: Files<'_>) -> Read {
         let dir = folder(files);
-        let path = crate::ensure_function_file(dir.path()).unwrap();
-        let spec = function_file::read(&path, false).unwrap().spec;
-        Written { dir, spec, text: fs::read_to_string(path).unwrap() }
+        Read { file: read(dir.path()).unwrap(), dir }
     }
 
-    fn shop() -> Written {
-        let dotenv = (".env", "SHOP_DB_PASSWORD=hunter2\nSPARE=1");
-        Written::new(&[("compose.yaml", SHOP), dotenv, ("sql/init.sql", ""), DOCKERFILE])
+    fn of(services: &str) -> Read {
+        let text = format!("services: {services}");
+        let files = [("compose.yaml", text.as_str()), DOCKERFILE];
+        Read::new(if services.contains("build") { &files } else { &files[..1] })
     }
 
-    fn secret(&self, name: &str) -> Option<String> {
-        let value = declared_secret(self.dir.path(), &name_of(self.dir.path()), name)?;
-        Some(String::from_utf8(value).unwrap())
+    fn shop() -> Read {
+        Read::new(&[
+            ("compose.yaml", SHOP),
+            (".env", "SHOP_DB_PASSWORD=hunter2"),
+            ("sql/init.sql", ""),
+            DOCKERFILE,
+        ])
     }
 
-    /// Writes a file, and then reads the function file as the next `muster up` does.
-    fn change(&mut self, path: &str, text: &str) {
+    fn composed(&self) -> &Composed {
+        self.file.composed.as_ref().unwrap()
+    }
+
+    fn secret(&self, name: &str) -> &str {
+        str::from_utf8(&self.composed().secrets[name]).unwrap()
+    }
+
+    fn notes(&self) -> String {
+        self.composed().notes.join("\n")
+    }
+
+    fn own_text(&self) -> String {
+        fs::read_to_string(self.dir.path().join("function.toml")).unwrap()
+    }
+
+    fn change(&mut self, path: &str, text: &str) -> &FunctionSpec {
         fs::write(self.dir.path().join(path), text).unwrap();
-        let path = crate::ensure_function_file(self.dir.path()).unwrap();
-        self.spec = function_file::read(&path, false).unwrap().spec;
-        self.text = fs::read_to_string(path).unwrap();
-    }
-
-    fn unused(&self) -> String {
-        crate::detect::unused(self.dir.path(), &self.spec).join("\n")
+        self.file = read(self.dir.path()).unwrap();
+        &self.file.spec
     }
 }
 
-/// Completes "found …".
-fn what(files: Files<'_>, builds: fn(&Path) -> bool) -> Option<String> {
-    Some(detect(&Tree::read(folder(files).path()).unwrap(), builds).unwrap()?.what)
+fn read(dir: &Path) -> Result<FunctionFile, Failure> {
+    function_file::read(&crate::ensure_function_file(dir)?, false)
 }
 
-/// What the first `muster up` says about a project, or why it refuses.
-fn said(files: Files<'_>) -> String {
-    match detect(&Tree::read(folder(files).path()).unwrap(), |_| true) {
-        Ok(found) => found.unwrap().notes.join("\n"),
-        Err(refusal) => format!("refused: {refusal}"),
-    }
+/// Empty if the project is accepted.
+fn refusal(files: Files<'_>) -> String {
+    let dir = folder(files);
+    let refusal = read(dir.path()).err().map(|why| why.to_string());
+    assert_eq!(dir.path().join("function.toml").exists(), refusal.is_none());
+    refusal.unwrap_or_default()
 }
 
 #[test]
-fn services_become_an_app_with_its_parts() {
-    let Written { dir, spec, text } = Written::shop();
-    assert_eq!((spec.port, spec.readiness_path.as_deref()), (8000, Some("/up")), "{text}");
-    assert_eq!(json!(spec.env), json!({"log.level": "info"}));
-    assert_eq!(spec.volumes.iter().map(|volume| &volume.path).collect::<Vec<_>>(), ["/app/uploads"]);
-    assert_eq!(spec.release.as_deref(), Some("migrate 'all of it'"));
-    let mail = &spec.workers["mail"];
-    assert_eq!(mail.command, ["env", "ROLE=mail", "send", "--queue", "mail"]);
-    assert_eq!((mail.count, mail.memory_mb), (2, Some(1536)));
-    assert!(
-        text.contains("dockerfile.target = \"runtime\"") && text.contains("args.VERSION = \"3\""),
-        "{text}"
-    );
-
-    assert!(text.contains("dockerfile.args_from = \"site\""), "{text}");
-
-    assert_eq!(spec.accessories.keys().collect::<Vec<_>>(), ["cache", "shop_db"]);
-    let db = &spec.accessories["shop_db"];
-    assert_eq!((db.port, db.volumes[0].path.as_str()), (Some(5432), "/var/lib/postgresql/data"));
-    assert_eq!(db.aliases, ["shop.postgres"]);
-    assert!(text.contains("dockerfile.context = \"sql\""), "{text}");
+fn every_service_stays_what_it_is() {
+    let shop = Read::shop();
+    let spec = &shop.file.spec;
     assert_eq!(
-        fs::read_to_string(dir.path().join("muster-images/shop_db.Dockerfile")).unwrap(),
-        "FROM postgres:17\nCOPY [\"init.sql\",\"/docker-entrypoint-initdb.d/init.sql\"]\n"
+        (shop.file.name.as_str(), spec.port, spec.scaling.min, spec.scaling.max),
+        ("shop", 8000, 1, 1)
     );
+    assert_eq!(json!(spec.env), json!({"log.level": "info", "PORT": "8000"}));
+    assert_eq!(
+        json!(spec.health_command),
+        json!(["/bin/sh", "-c", "curl -f http://localhost:8000/up || exit 1"])
+    );
+    assert_eq!(
+        json!(spec.stack),
+        json!({"aliases": ["site"], "after": ["prepare", "shop_db"], "restart": "always"})
+    );
+    assert_eq!((spec.container.stop_signal.as_deref(), spec.container.memory_grows), (Some("SIGINT"), true));
+    assert_eq!(
+        spec.accessories.keys().collect::<Vec<_>>(),
+        ["adminer", "cache", "mail", "prepare", "shop_db"]
+    );
+
+    let mail = &spec.accessories["mail"];
+    assert_eq!(
+        json!(mail.container),
+        json!({
+            "entrypoint": ["tini", "--"], "args": ["send", "--queue", "mail"], "working_dir": null, "user": "1000:1000",
+        })
+    );
+    assert_eq!(
+        (mail.port, mail.memory_mb, mail.scaling.min, mail.env["ROLE"].as_str()),
+        (Some(0), 1536, 2, "mail")
+    );
+    assert_eq!(mail.image, spec.image);
+    assert_eq!(spec.accessories["prepare"].stack.as_ref().unwrap().restart, Restart::No);
+    assert_eq!(spec.accessories["adminer"].publish, Some(Publish::Private));
+
+    let db = &spec.accessories["shop_db"];
+    assert_eq!(
+        (db.port, db.publish, db.volumes[0].path.as_str()),
+        (Some(5432), None, "/var/lib/postgresql/data")
+    );
+    assert_eq!(db.aliases, ["shop.postgres"]);
+    assert_eq!(json!(db.container.mounts), json!({"/docker-entrypoint-initdb.d/init.sql": "sql/init.sql"}));
+    let notes = shop.notes();
+    assert!(notes.contains("muster tunnel shop-shop_db 5432") && notes.contains("site (logging)"), "{notes}");
+}
+
+#[test]
+fn passwords_are_in_no_spec_and_follow_the_files() {
+    let mut shop = Read::shop();
+    let spec = shop.file.spec.clone();
+    let shown = format!("{} {} {}", json!(spec), shop.own_text(), shop.notes());
+    for password in ["hunter2", "token-of", "key-of", "\"redis\"]"] {
+        assert!(!shown.contains(password), "{password}\n{shown}");
+    }
+    let of_database = &spec.accessories["shop_db"].secret_env["POSTGRES_PASSWORD"];
+    let cache = &spec.accessories["cache"];
+    for (name, prefix, value) in [
+        (&spec.secret_env["DATABASE_URL"], "compose.", "postgres://shop:hunter2@shop_db:5432/shop"),
+        (&spec.secret_env["MAPS_TOKEN"], "imported.", "token-of-maps"),
+        (&spec.secret_env["SECRET_KEY"], "random.", "key-of-cookies"),
+        (of_database, "compose.", "hunter2"),
+        (&cache.secret_env["ARG_CACHE_REQUIREPASS"], "compose.", "redis"),
+    ] {
+        assert!(name.starts_with(prefix), "{name}");
+        assert_eq!(shop.secret(name), value);
+    }
+    assert_eq!(spec.accessories["mail"].secret_env["SECRET_KEY"], spec.secret_env["SECRET_KEY"]);
+    assert_eq!(
+        json!(cache.container.args),
+        json!(["redis-server", "--requirepass", "$(ARG_CACHE_REQUIREPASS)"])
+    );
+
+    shop.change(".env", "SHOP_DB_PASSWORD=another");
+    assert_eq!(shop.secret(of_database), "another");
 }
 
 #[test]
 fn a_token_that_only_a_sidecar_has_is_not_for_previews() {
-    let text = "services:\n  web: {image: a, ports: [80], environment: [SEARCH_KEY=hunter2]}\n  \
-                side: {image: b, expose: [7], environment: [MASTER_KEY=hunter2, TUNNEL_TOKEN=of-production]}";
-    let project = Written::new(&[("compose.yaml", text)]);
-    let secrets = &project.spec.accessories["side"].secret_env;
+    let project = Read::of(
+        "{web: {image: a, ports: [80], environment: [SEARCH_KEY=hunter2]}, \
+          side: {image: b, expose: [7], environment: [MASTER_KEY=hunter2, TUNNEL_TOKEN=of-production]}}",
+    );
+    let secrets = &project.file.spec.accessories["side"].secret_env;
     assert!(secrets["MASTER_KEY"].starts_with("compose."), "{secrets:?}");
     assert!(secrets["TUNNEL_TOKEN"].starts_with("imported."), "{secrets:?}");
 }
 
 #[test]
 fn a_copy_has_its_own_passwords_wherever_they_occur() {
-    let shop = Written::shop();
-    let of_copy = |copy: &str| {
-        let values = passwords_for_copy(shop.dir.path(), &name_of(shop.dir.path()), copy).unwrap();
-        move |name: &String| values.get(name).map(|value| String::from_utf8(value.clone()).unwrap())
-    };
-    let value = of_copy("pr");
-    let of_database = &shop.spec.accessories["shop_db"].secret_env["POSTGRES_PASSWORD"];
-    let password = value(of_database).unwrap();
-    assert_eq!(password.len(), 32);
-    assert_ne!(of_copy("staging")(of_database).unwrap(), password);
-    let url = value(&shop.spec.secret_env["DATABASE_URL"]);
-    assert_eq!(url, Some(format!("postgres://shop:{password}@shop_db:5432/shop")));
-    assert_eq!(value(&shop.spec.secret_env["MAPS_TOKEN"]), None);
-
-    for (declared, in_url) in [("postgres", "postgres"), ("p@ss/1", "p%40ss%2F1")] {
-        let services = format!(
-            "services:\n  web:\n    image: a\n    ports: ['80:80']\n    \
-             environment: {{URL: 'postgres://postgres:{in_url}@db/postgres'}}\n  \
-             db: {{image: postgres, environment: {{POSTGRES_PASSWORD: '{declared}'}}}}"
-        );
-        let app = Written::new(&[("compose.yaml", &services)]);
-        let values = passwords_for_copy(app.dir.path(), &name_of(app.dir.path()), "pr").unwrap();
-        let text = |name: &String| String::from_utf8(values[name].clone()).unwrap();
-        let password = text(&app.spec.accessories["db"].secret_env["POSTGRES_PASSWORD"]);
-        assert_eq!(text(&app.spec.secret_env["URL"]), format!("postgres://postgres:{password}@db/postgres"));
-    }
-}
-
-#[test]
-fn passwords_stay_out_of_the_file_and_are_read_again() {
-    let shop = Written::shop();
-    for password in ["hunter2", "token-of", "key-of", "requirepass redis"] {
-        assert!(
-            !shop.text.contains(password) && !shop.unused().contains(password),
-            "{password}\n{}",
-            shop.text
-        );
-    }
-    let of_app = &shop.spec.secret_env;
-    let cache = &shop.spec.accessories["cache"];
-    for (name, prefix, value) in [
-        (&of_app["DATABASE_URL"], "compose.", "postgres://shop:hunter2@shop_db:5432/shop"),
-        (&of_app["MAPS_TOKEN"], "imported.", "token-of-maps"),
-        (&of_app["SECRET_KEY"], "random.", "key-of-cookies"),
-        (&shop.spec.accessories["shop_db"].secret_env["POSTGRES_PASSWORD"], "compose.", "hunter2"),
-        (&cache.secret_env["ARG_CACHE_REQUIREPASS"], "compose.", "redis"),
-    ] {
-        assert!(name.starts_with(prefix), "{name}");
-        assert_eq!(shop.secret(name).as_deref(), Some(value), "{name}");
-    }
-    assert_eq!(
-        json!(cache.container.args),
-        json!(["sh", "-c", "exec redis-server --requirepass \"$ARG_CACHE_REQUIREPASS\""])
-    );
-    assert_eq!(shop.secret("random.preview.SECRET_KEY"), None);
-    assert!(declared_secret(shop.dir.path(), "renamed", &of_app["DATABASE_URL"]).is_some());
-
-    fs::remove_file(shop.dir.path().join(".env")).unwrap();
-    assert_eq!(shop.secret(&of_app["DATABASE_URL"]), None);
-}
-
-#[test]
-fn what_is_not_used_or_was_added_later_is_named() {
-    let shop = Written::shop();
-    let said = shop.unused();
-    for part in
-        ["services (adminer)", "(cap_add, stop_signal)", "site.volumes[1]", "shop_db (ports)", ".env: SPARE"]
-    {
-        assert!(said.contains(part), "{part}\n{said}");
-    }
-    for part in ["x-shared", "environment", "depends_on", "SHOP_DB_PASSWORD", "differs"] {
-        assert!(!said.contains(part), "{part}\n{said}");
-    }
-    let more = "services: {site: {environment: [NEW=1]}, search: {image: opensearch}}";
-    fs::write(shop.dir.path().join("compose.override.yaml"), more).unwrap();
-    let said = shop.unused();
-    assert!(said.contains("env.NEW (differs") && said.contains("accessories.search (differs"), "{said}");
-}
-
-#[test]
-fn secret_files_get_a_name_of_their_own_if_a_variable_has_their_path() {
-    let text = "services:\n  web: {image: a, secrets: [key]}\n  \
-                db: {image: mysql, secrets: [key], environment: [MYSQL_PASSWORD_FILE=/run/secrets/key]}\n\
-                secrets: {key: {file: key.txt}}";
-    let project = Written::new(&[("compose.yaml", text), ("key.txt", "hunter2\n")]);
-    let db = &project.spec.accessories["db"];
-    assert_eq!(project.spec.secrets, ["key"]);
-    assert_eq!(db.env["MYSQL_PASSWORD_FILE"], format!("/run/secrets/{}", db.secrets[0]));
-    for name in ["key", &db.secrets[0]] {
-        assert_eq!(project.secret(name).as_deref(), Some("hunter2\n"), "{name}");
-    }
-}
-
-#[test]
-fn only_files_of_the_project_are_copied() {
-    let outside = folder(&[("private.pem", "")]);
-    let text = format!(
-        "services: {{web: {{image: a, user: 1000, volumes: ['{}/private.pem:/a.pem', './a.ini:/a.ini']}}}}",
-        outside.path().display()
-    );
-    let project = Written::new(&[("compose.yaml", &text), ("a.ini", "")]);
-    let dockerfile = fs::read_to_string(project.dir.path().join("muster-images/web.Dockerfile")).unwrap();
-    assert_eq!(dockerfile, "FROM a\nCOPY [\"a.ini\",\"/a.ini\"]\nUSER 1000\n");
-    assert!(project.unused().contains("services.web.volumes[0]"));
-}
-
-#[test]
-fn the_web_service_is_the_one_that_visitors_reach() {
-    let proxied = "{edge: {image: nginx, ports: [80], volumes: ['./a.conf:/etc/nginx/conf.d/a.conf']}, shop: {build: .}}";
-    for (services, configuration, web) in [
-        ("{db: {image: mysql, ports: [3306]}, wiki: {image: wiki}}", "", "wiki"),
-        ("{adminer: {image: adminer, ports: [1]}, wiki: {image: wiki, ports: [2]}}", "", "wiki"),
-        ("{api: {build: ., ports: [1]}, shop: {build: ., ports: [2], depends_on: [api]}}", "", "shop"),
-        ("{grafana: {image: grafana, ports: [1]}, shop: {build: ., ports: [2]}}", "", "shop"),
-        (
-            "{a: {build: ., ports: [1]}, b: {build: ., ports: [2], command: celery flower, depends_on: [a]}}",
-            "",
-            "a",
-        ),
-        (
-            "{a: {build: ., ports: [1]}, b: {build: ., ports: [2], command: 'up minio:9000', depends_on: [a]}}",
-            "",
-            "b",
-        ),
-        ("{a: {build: ., command: work}, b: {build: .}}", "", "b"),
-        (proxied, "proxy_pass http://shop:3000;", "shop"),
-        (proxied, "fastcgi_pass shop:9000;", "edge"),
-        (proxied, "auth_basic on; proxy_pass http://shop:3000;", "edge"),
-    ] {
-        let text = format!("services: {services}");
-        let found = what(&[("compose.yaml", &text), ("a.conf", configuration), DOCKERFILE], |_| true);
-        let alone = what(&[("compose.yaml", &text), ("a.conf", configuration)], |_| true);
-        assert_eq!(found.or(alone), Some(format!("the web service `{web}` in compose.yaml")), "{services}");
-    }
-}
-
-#[test]
-fn an_accessory_gets_the_port_that_its_clients_use() {
-    for (variables, port) in [
-        ("[]", 8025),
-        ("['URL=smtp://mail:1025']", 1025),
-        ("[SMTP_HOST=mail, SMTP_PORT=25]", 25),
-        ("['URL=amqp://a:b@mail/']", 5672),
-    ] {
-        let text = format!(
-            "services: {{web: {{image: a, environment: {variables}}}, mail: {{image: b, expose: [8025]}}}}"
-        );
+    for (declared, in_url) in [("hunter2", "hunter2"), ("postgres", "postgres"), ("p@ss/1", "p%40ss%2F1")] {
+        let project = Read::of(&format!(
+            "{{web: {{image: a, ports: [80], environment: {{URL: 'postgres://postgres:{in_url}@db/postgres', MAPS_TOKEN: maps}}}}, \
+               db: {{image: postgres, environment: {{POSTGRES_PASSWORD: '{declared}'}}}}}}"
+        ));
+        let spec = &project.file.spec;
+        let value = |copy, name: &String| {
+            String::from_utf8(project.composed().passwords_for_copy(copy).remove(name)?).ok()
+        };
+        let of_database = &spec.accessories["db"].secret_env["POSTGRES_PASSWORD"];
+        let password = value("pr", of_database).unwrap();
+        assert_eq!(password.len(), 32);
+        assert_ne!(value("staging", of_database).unwrap(), password);
         assert_eq!(
-            Written::new(&[("compose.yaml", &text)]).spec.accessories["mail"].port,
-            Some(port),
-            "{variables}"
+            value("pr", &spec.secret_env["URL"]),
+            Some(format!("postgres://postgres:{password}@db/postgres"))
         );
+        assert_eq!(value("pr", &spec.secret_env["MAPS_TOKEN"]), None);
     }
-}
-
-#[test]
-fn a_file_for_development_leaves_the_project_to_its_sources() {
-    let built = "services: {web: {build: .}, db: {image: postgres}}";
-    for (text, is_used) in [
-        (built, true),
-        ("services: {db: {image: postgres, ports: [5432], environment: ['A=${NEVER_SET:?}']}}", false),
-        ("services: {login: {image: keycloak, ports: [8080]}}", false),
-        ("services: {web: {image: python, volumes: ['.:/app']}}", false),
-        ("services: {", false),
-    ] {
-        let files = [("compose.yaml", text), ("Procfile", "web: a"), DOCKERFILE];
-        assert_eq!(what(&files, |_| true).is_some(), is_used, "{text}");
-        assert_eq!(what(&files, |_| false), None, "{text}");
-    }
-}
-
-#[test]
-fn nothing_is_written_without_a_required_variable() {
-    let dir = folder(&[(
-        "compose.yaml",
-        "services: {web: {image: a, env_file: a.env, environment: ['A=${NEVER_SET:?}']}}",
-    )]);
-    let mistake = crate::ensure_function_file(dir.path()).unwrap_err().to_string();
-    assert!(mistake.contains("NEVER_SET") && mistake.contains("a.env"), "{mistake}");
-    assert!(!dir.path().join("function.toml").exists());
 }
 
 #[test]
@@ -332,120 +240,119 @@ fn a_secret_is_told_by_any_word_of_its_name_or_by_its_form() {
         ("AUTH_URL", "https://login.test", false),
         ("KEYBOARD_LAYOUT", "de", false),
     ] {
-        let text = format!(
-            "services: {{web: {{build: {{args: ['{name}={value}']}}, environment: ['{name}={value}']}}}}"
-        );
-        let project = Written::new(&[("compose.yaml", &text), DOCKERFILE]);
-        assert_eq!(project.spec.secret_env.contains_key(name), is_secret, "{}", project.text);
-        assert_eq!(project.text.contains(&value.replace("$$", "$")), !is_secret, "{}", project.text);
+        let project = Read::of(&format!(
+            "{{web: {{build: {{args: ['{name}={value}']}}, environment: ['{name}={value}']}}}}"
+        ));
+        assert_eq!(project.file.spec.secret_env.contains_key(name), is_secret, "{name}");
+        assert_eq!(project.file.dockerfile.unwrap().args.contains_key(name), !is_secret, "{name}");
     }
 }
 
 #[test]
-fn the_variables_of_a_worker_stay_its_own() {
-    let text = "services:\n  web: {build: ., ports: [80], environment: [A=1]}\n  \
-                mail: {build: ., command: send, environment: [A=1, ROLE=mail, TOKEN=of-mail]}";
-    let project = Written::new(&[("compose.yaml", text), DOCKERFILE]);
-    let spec = &project.spec;
-    assert_eq!(json!(spec.env), json!({"A": "1"}));
-    assert_eq!(spec.secret_env.keys().collect::<Vec<_>>(), ["ARG_MAIL_TOKEN"]);
-    assert_eq!(project.secret(&spec.secret_env["ARG_MAIL_TOKEN"]).as_deref(), Some("of-mail"));
-    assert!(spec.workers["mail"].command[2].ends_with(" TOKEN=\"$ARG_MAIL_TOKEN\" send"), "{}", project.text);
-
-    let dockerfile = ("Dockerfile", "FROM a\nENTRYPOINT [\"shop\"]");
-    let refusal = said(&[("compose.yaml", text), dockerfile]);
-    assert!(refusal.starts_with("refused") && refusal.contains("in ROLE, TOKEN,"), "{refusal}");
-    let same = text.replace(", ROLE=mail, TOKEN=of-mail", "");
-    assert!(!said(&[("compose.yaml", &same), dockerfile]).contains("refused"));
+fn secrets_and_configs_are_mounted_where_the_service_expects_them() {
+    let text = "services: {web: {image: a, secrets: [key], configs: [{source: c, target: /etc/c}]}}\n\
+                secrets: {key: {file: key.txt}}\nconfigs: {c: {content: 'appendonly yes'}}";
+    let project = Read::new(&[("compose.yaml", text), ("key.txt", "hunter2\n")]);
+    let spec = &project.file.spec;
+    assert_eq!(spec.container.mounts["/run/secrets/key"], format!("/run/secrets/{}", spec.secrets[0]));
+    assert_eq!(project.secret(&spec.secrets[0]), "hunter2\n");
+    assert_eq!(project.composed().contents[&spec.container.mounts["/etc/c"]], "appendonly yes");
 }
 
 #[test]
-fn a_condition_is_met_or_named() {
-    for (other, condition, part, is_said) in [
-        ("{image: b, command: up}", "completed_successfully", "refused", true),
-        ("{image: a, command: up}", "completed_successfully", "refused", false),
-        ("{image: postgres, healthcheck: {test: pg_isready}}", "healthy", "check does not run", true),
-        ("{image: postgres, healthcheck: {test: pg_isready}}", "started", "check does not run", false),
-        ("{image: b, healthcheck: {test: 'curl localhost/up'}}", "healthy", "check does not run", false),
+fn the_service_that_visitors_reach_has_the_name_of_the_project() {
+    for (services, app) in [
+        ("{db: {image: mysql, ports: [3306]}, wiki: {image: wiki}}", "wiki"),
+        ("{adminer: {image: adminer, ports: [1]}, wiki: {image: wiki, ports: [2]}}", "wiki"),
+        ("{api: {build: ., ports: [1]}, shop: {build: ., ports: [2], depends_on: [api]}}", "shop"),
+        ("{grafana: {image: grafana, ports: [1]}, shop: {build: ., ports: [2]}}", "shop"),
+        (
+            "{a: {build: ., ports: [1]}, b: {build: ., ports: [2], command: celery flower, depends_on: [a]}}",
+            "a",
+        ),
+        ("{a: {build: ., command: work}, b: {build: .}}", "b"),
+        ("{edge: {image: nginx, ports: [80]}, shop: {build: .}}", "edge"),
+    ] {
+        assert_eq!(Read::of(services).composed().app, app, "{services}");
+    }
+}
+
+#[test]
+fn each_published_http_port_gets_a_host_name() {
+    let project = Read::of(
+        "{web: {image: a, ports: [9000, 80, 5432]}, api: {image: b, ports: [81]}, queue: {image: rabbitmq, ports: [15672]}}",
+    );
+    let accessories = project.file.spec.accessories.iter();
+    let published: Vec<_> =
+        accessories.filter(|(_, it)| it.publish == Some(Publish::AsApp)).map(|(key, _)| key).collect();
+    assert_eq!(project.file.spec.port, 80);
+    assert_eq!(published, ["api", "web-9000"]);
+}
+
+#[test]
+fn a_file_for_development_leaves_the_project_to_its_sources() {
+    for (text, is_used) in [
+        ("services: {web: {build: .}, db: {image: postgres}}", true),
+        ("services: {db: {image: postgres, ports: [5432], environment: ['A=${NEVER_SET:?}']}}", false),
+        ("services: {login: {image: keycloak, ports: [8080]}}", false),
+        ("services: {web: {image: python, volumes: ['.:/app']}}", false),
+        ("services: {", false),
+    ] {
+        let dir = folder(&[("compose.yaml", text), ("Procfile", "web: a"), DOCKERFILE]);
+        let tree = Tree::read(dir.path()).unwrap();
+        assert_eq!(is_deployed(&tree, |_| true).unwrap(), is_used, "{text}");
+        assert!(!is_deployed(&tree, |_| false).unwrap(), "{text}");
+    }
+}
+
+#[test]
+fn what_cannot_be_kept_is_refused_by_name() {
+    let guard = "labels: ['traefik.http.routers.a.middlewares=login', 'traefik.http.middlewares.login.basicauth.users=a:b']";
+    let harmless =
+        "labels: ['traefik.http.routers.a.middlewares=zip', 'traefik.http.middlewares.zip.compress=true']";
+    for (keys, named) in [
+        ("environment: ['A=${NEVER_SET:?}']", "NEVER_SET"),
+        ("env_file: a.env", "a.env"),
+        ("environment: ['A=${ADMIN_PASSWORD}']", "ADMIN_PASSWORD"),
+        ("environment: ['A=${TITLE}', 'B=${ADMIN_PASSWORD-}']", ""),
+        (guard, "traefik.http.routers.a.middlewares"),
+        (harmless, ""),
+        ("labels: {caddy.basicauth: /admin}", "caddy.basicauth"),
+        ("volumes: ['/var/run/docker.sock:/s']", "Docker's socket"),
+        ("volumes: ['remote:/data']", "`driver`"),
+        ("volumes: ['./gone.conf:/etc/a.conf']", "gone.conf"),
+        ("volumes: ['/etc/hosts:/a:ro']", "outside of the project"),
+        ("volumes: ['/etc/localtime:/etc/localtime:ro']", ""),
+        ("volumes: ['unset:/data', 'unset:/data']", ""),
+        ("privileged: true", "privileged"),
+        ("privileged: false, cap_add: [CHOWN], tty: true", ""),
+        ("cap_add: [NET_ADMIN]", "NET_ADMIN"),
+        ("network_mode: host", "network_mode"),
+        ("ports: ['53:53/udp']", "UDP"),
+        ("depends_on: [debug]", "`debug`"),
     ] {
         let text = format!(
-            "services: {{web: {{image: a, ports: [80], depends_on: {{other: {{condition: service_{condition}}}}}}}, other: {other}}}"
+            "services: {{web: {{image: a, {keys}}}, debug: {{image: b, profiles: [x], privileged: true}}}}\n\
+             volumes: {{remote: {{driver_opts: {{type: nfs}}}}, unset: {{driver_opts: {{type: ''}}}}}}"
         );
-        assert_eq!(said(&[("compose.yaml", &text)]).contains(part), is_said, "{text}");
+        let said = refusal(&[("compose.yaml", &text)]);
+        assert!(said.contains(named) && said.is_empty() == named.is_empty(), "{keys}\n{said}");
     }
 }
 
 #[test]
-fn a_release_has_the_entrypoint_of_its_stage() {
-    let stages = "FROM a AS base\nENTRYPOINT [\"shop\"]\nfrom base as app\nFROM a\nENTRYPOINT [\"other\"]";
-    let continued = "FROM a\r\nENTRYPOINT [\"old\"]\r\nentrypoint [\"tini\", \\\r\n# why\r\n \"shop\"]\r\n";
-    for (build, dockerfile, release) in [
-        (".", "FROM a", "sync"),
-        (".", "FROM a\nENTRYPOINT [\"\"]", "sync"),
-        (".", "FROM a\nENTRYPOINT [\"shop\"]\nFROM --platform=linux/amd64 node:22", "sync"),
-        (".", continued, "tini shop sync"),
-        (".", stages, "other sync"),
-        ("{target: app}", stages, "shop sync"),
-    ] {
-        let text = format!(
-            "services:\n  web: {{build: {build}, ports: [80], depends_on: {{schema: {{condition: service_completed_successfully}}}}}}\n  \
-             schema: {{build: {build}, command: sync}}"
-        );
-        let files = [("compose.yaml", text.as_str()), ("Dockerfile", dockerfile)];
-        assert_eq!(Written::new(&files).spec.release.as_deref(), Some(release), "{dockerfile}");
-    }
-}
-
-#[test]
-fn a_release_has_its_entrypoint_or_a_warning() {
-    for (image, entrypoint, release, is_warned) in [
-        ("image: a", "", "sync", true),
-        ("image: a", ", entrypoint: tool", "tool sync", false),
-        ("image: a", ", entrypoint: []", "sync", false),
-        ("build: .", "", "shop sync", false),
-    ] {
-        let text = format!(
-            "services:\n  web: {{{image}, ports: [80], depends_on: {{schema: {{condition: service_completed_successfully}}}}}}\n  \
-             schema: {{{image}, command: sync{entrypoint}}}"
-        );
-        let files = [("compose.yaml", text.as_str()), ("Dockerfile", "FROM a\nENTRYPOINT [\"shop\"]")];
-        assert_eq!(Written::new(&files).spec.release.as_deref(), Some(release), "{text}");
-        assert_eq!(said(&files).contains("without its image's ENTRYPOINT"), is_warned, "{text}");
-    }
-}
-
-#[test]
-fn shared_memory_fits_or_its_memory_limit_is_named() {
-    for (service, fits) in [
-        ("image: postgres, shm_size: 256m", true),
-        ("image: postgres, shm_size: 1gb", false),
-        ("image: postgres, shm_size: 1gb, mem_limit: 2048m", true),
-        // A worker has the memory of its app, unless it has a limit of its own.
-        ("image: a, command: work, shm_size: 1gb", true),
-        ("image: a, command: work, shm_size: 1gb, mem_limit: 512m", false),
-    ] {
-        let text =
-            format!("services: {{web: {{image: a, ports: [80], mem_limit: 2g}}, other: {{{service}}}}}");
-        let files = [("compose.yaml", text.as_str())];
-        let notes = said(&files);
-        assert_eq!(notes.contains("only 256 MiB in /dev/shm"), !fits, "{service}\n{notes}");
-        assert_eq!(notes.contains("`mem_limit: 2048m`"), !fits, "{service}\n{notes}");
-        assert_eq!(Written::new(&files).unused().contains("shm_size"), !fits, "{service}");
-    }
-}
-
-#[test]
-fn another_stop_signal_gets_a_warning() {
-    for (service, is_warned) in [
-        ("image: a, command: work, stop_signal: SIGINT", true),
-        ("image: postgres, stop_signal: QUIT", true),
-        ("image: a, command: work, stop_signal: SIGTERM", false),
-        ("image: a, command: work", false),
-    ] {
-        let text = format!("services: {{web: {{image: a, ports: [80]}}, other: {{{service}}}}}");
-        let notes = said(&[("compose.yaml", text.as_str())]);
-        assert_eq!(notes.contains("`other` is stopped with SIGTERM"), is_warned, "{service}\n{notes}");
-    }
+fn aliases_that_expand_too_far_are_refused() {
+    let file = |levels: usize| {
+        let mut text = "services: {web: {image: a}}\nx-0: &a0 [some, words]\n".to_owned();
+        for level in 1..levels {
+            text += &format!("x-{level}: &a{level} [{}]\n", vec![format!("*a{}", level - 1); 9].join(", "));
+        }
+        text
+    };
+    assert_eq!(refusal(&[("compose.yaml", &file(3))]), "");
+    assert!(refusal(&[("compose.yaml", &file(12))]).contains("aliases expanded"));
+    let long = file(4).replace("words", &"a".repeat(30_000));
+    assert!(refusal(&[("compose.yaml", &long)]).contains("16 MiB"));
 }
 
 #[test]
@@ -461,11 +368,10 @@ fn a_mounted_directory_has_data_unless_it_has_sources_or_settings() {
         ("./a:/etc/shop", "a/rules.json", false),
     ] {
         let text = format!("services: {{web: {{image: a, volumes: ['{mount}']}}}}");
-        let files = [("compose.yaml", text.as_str()), (file, "")];
-        let project = Written::new(&files);
-        assert_eq!(project.spec.volumes.len(), usize::from(is_data), "{mount}");
-        assert_eq!(project.text.contains("dockerfile"), !is_data, "{mount}");
-        assert_eq!(said(&files).contains("muster volume import"), is_data, "{mount}");
+        let project = Read::new(&[("compose.yaml", &text), (file, "")]);
+        assert_eq!(project.file.spec.volumes.len(), usize::from(is_data), "{mount}");
+        assert_eq!(project.file.spec.container.mounts.len(), usize::from(!is_data), "{mount}");
+        assert_eq!(project.notes().contains("muster volume import"), is_data, "{mount}");
     }
 }
 
@@ -474,162 +380,78 @@ fn local_data_stays_out_of_a_build() {
     let text = "services:\n  web: {build: ., volumes: ['./up:/app/static/up', './new:/new', './src:/app/src']}\n  \
                 db: {image: postgres, volumes: ['./pg:/var/lib/postgresql/data']}";
     let local = [("up/cat.png", ""), ("new/.gitkeep", ""), ("src/a.sh", ""), ("pg/PG_VERSION", "")];
-    let files = [&local[..], &[("compose.yaml", text), DOCKERFILE, (".dockerignore", "up/")]].concat();
-    let project = Written::new(&files);
-    assert_eq!(project.spec.volumes.len(), 2, "{}", project.text);
+    let project =
+        Read::new(&[&local[..], &[("compose.yaml", text), DOCKERFILE, (".dockerignore", "up/")]].concat());
+    project.composed().prepare(project.dir.path()).unwrap();
+    assert_eq!(project.file.spec.volumes.len(), 2);
     assert_eq!(fs::read_to_string(project.dir.path().join(".dockerignore")).unwrap(), "up/\npg/*\n");
-    let notes = said(&files);
-    assert!(notes.contains("-db/var-lib-postgresql-data ") && !notes.contains("`/new`"), "{notes}");
 }
 
 #[test]
-fn a_mounted_file_that_docker_ignores_gets_a_warning() {
-    let text = "services:\n  web: {image: a, ports: [80]}\n  db: {image: mysql, volumes: \
-                ['./sql:/docker-entrypoint-initdb.d', './my.cnf:/etc/my.cnf', './sql/live:/var/lib/mysql']}";
-    let local = [("sql/init.sql", ""), ("sql/live/ibdata1", ""), ("my.cnf", "")];
-    for (rules, missing) in [
-        ("**/*.sql", Some("sql/init.sql")),
-        ("./sql/", Some("sql/init.sql")),
-        ("**\n!sql", Some("my.cnf")),
-        ("**\n!sql\n!*.cnf", None),
-        ("**/*.sql\n!sql/init.sql", None),
-        ("*.sql\n\n# my.cnf", None),
-        ("sql/live/*", None),
-    ] {
-        let notes = said(&[&local[..], &[("compose.yaml", text), (".dockerignore", rules)]].concat());
-        assert_eq!(notes.contains("`db` does not get the mounted"), missing.is_some(), "{rules}\n{notes}");
-        assert!(missing.is_none_or(|path| notes.contains(&format!(": !{path}"))), "{rules}\n{notes}");
-    }
-}
-
-#[test]
-fn the_default_site_of_nginx_gets_a_warning_unless_it_is_replaced() {
-    for (mount, file, is_warned) in [
-        ("./a:/etc/nginx/conf.d", "a/site.conf", true),
-        ("./a:/etc/nginx/conf.d/:ro", "a/site.conf", true),
-        ("./a:/etc/nginx/conf.d", "a/default.conf", false),
-        ("./a/site.conf:/etc/nginx/conf.d/site.conf", "a/site.conf", false),
-    ] {
-        let text = format!("services: {{web: {{image: nginx, ports: [80], volumes: ['{mount}']}}}}");
-        let notes = said(&[("compose.yaml", text.as_str()), (file, "")]);
-        assert_eq!(notes.contains("create an empty a/default.conf"), is_warned, "{mount}\n{notes}");
-    }
-}
-
-#[test]
-fn writes_beside_the_sources_are_kept_or_named() {
-    let code = "app = Flask(__name__)\ndb = sqlite3.connect('store/shop.db')";
-    for (volumes, paths, is_warned) in [
-        ("'.:/app'", &["/app/store"][..], true),
-        ("'db:/app/store'", &["/app/store"][..], false),
-        (
-            "'db:/app/store', 'logs:/app/logs', 'deps:/app/node_modules'",
-            &["/app/store", "/app/logs"][..],
-            false,
-        ),
-    ] {
-        let text = format!("services: {{web: {{build: ., volumes: [{volumes}]}}}}");
-        let dockerfile = ("Dockerfile", "FROM a\nWORKDIR /app\nCOPY *.py ./");
-        let dir =
-            folder(&[("compose.yaml", &text), dockerfile, ("requirements.txt", "flask"), ("app.py", code)]);
-        let found = detect(&Tree::read(dir.path()).unwrap(), |_| true).unwrap().unwrap();
-        assert_eq!(found.volumes.iter().map(|volume| volume.path.as_str()).collect::<Vec<_>>(), paths);
-        assert_eq!(found.notes.join("\n").contains("with each instance"), is_warned, "{:?}", found.notes);
-    }
-}
-
-#[test]
-fn the_function_file_follows_the_compose_file_until_it_is_edited() {
-    let services =
-        "name: shop\nservices: {web: {image: a, environment: ['A=${A_OF_TEST:-0}'], volumes: ['a:/a/data']}}";
-    let mut project = Written::new(&[("compose.yaml", services), (".env", "A_OF_TEST=1")]);
-    let first = project.spec.clone();
-    assert!(project.text.contains("\nname = \"shop\"\n") && project.unused().is_empty(), "{}", project.text);
-
-    project.change(".env", "A_OF_TEST=2");
-    assert_eq!(project.spec.env["A"], "2");
-    project.change("compose.yaml", &services.replace("shop", "other").replace("a:/a/", "b:/b/"));
-    assert!(project.text.contains("\nname = \"shop\"\n"), "{}", project.text);
-    assert_eq!(project.spec.annotations, first.annotations);
-    assert_eq!(project.spec.volumes[0], first.volumes[0]);
-    assert_eq!(project.spec.volumes[1].path, "/b/data");
-
-    // Another checkout.
-    fs::remove_file(project.dir.path().join(".env")).unwrap();
-    project.change("function.toml", &project.text.replace('\n', "\r\n"));
-    assert_eq!(project.spec.env["A"], "2");
-    project.change(".env", "");
-    assert_eq!(project.spec.env["A"], "2");
-    project.change("function.toml", &(project.text.clone() + "[environments.staging]\n"));
-    project.change(
-        "function.toml",
-        &project.text.replace("concurrency = ", "shared_env = ['A']\nconcurrency = "),
+fn services_that_share_a_volume_name_one_owner() {
+    let project = Read::of(
+        "{edge: {image: nginx, ports: [80], volumes: ['media:/srv:ro']}, web: {image: a, volumes: ['media:/media', 'own:/own']}, \
+          db: {image: postgres, volumes: ['pg:/pg', 'dumps:/dumps:ro']}}",
     );
-    project.change("compose.yaml", &services.replace("['A=", "['NEW=${NEVER_SET}', 'A="));
-    project.change(".env", "A_OF_TEST=3");
-    assert_eq!(project.spec.env["A"], "3");
-    assert!(project.text.ends_with("\n[environments.staging]\n"), "{}", project.text);
-    assert!(project.text.contains("\nshared_env = [\"A\"]\n"), "{}", project.text);
-
-    project.change("function.toml", &project.text.replace("concurrency = 16", "concurrency = 4"));
-    assert!(!project.unused().contains("differs"));
-    project.change(".env", "A_OF_TEST=4");
-    assert_eq!(project.spec.env["A"], "3");
-    assert!(project.unused().contains("env.A (differs"));
+    let spec = &project.file.spec;
+    let owner = |stack: &Option<muster_api::Stack>| stack.as_ref().unwrap().volumes_of.clone();
+    assert_eq!(
+        [owner(&spec.stack), owner(&spec.accessories["web"].stack)],
+        [Some("web".into()), Some("web".into())]
+    );
+    assert_eq!(owner(&spec.accessories["db"].stack), None);
+    assert_eq!(spec.container.read_only, ["/srv"]);
+    assert_eq!(spec.accessories["db"].volumes.len(), 2);
 }
 
 #[test]
-fn data_follows_the_name_of_its_volume() {
-    let file = |mounts: &str| format!("services: {{web: {{image: a, volumes: [{mounts}]}}}}");
-    let places = |project: &Written| {
-        let all: Vec<_> = project.spec.volumes.iter().map(|it| format!("{}:{}", it.name, it.path)).collect();
-        all.join(" ")
+fn the_function_file_adds_to_the_compose_file() {
+    let services = "name: shop\nservices: {web: {image: a, ports: [80], environment: [A=1, B=1], volumes: ['a:/a']}, db: {image: redis}}";
+    let mut project = Read::new(&[("compose.yaml", services)]);
+    let own = "env.B = 'own'\naccessories.db.memory_mb = 99\nvolumes = [{name = 'a', size_mb = 77}]\n";
+    project.change("function.toml", &(project.own_text() + own));
+    let spec = project.change("compose.yaml", &services.replace("=1", "=2").replace("redis", "valkey"));
+    assert_eq!(json!(spec.env), json!({"A": "2", "B": "own"}));
+    assert_eq!(
+        (spec.accessories["db"].memory_mb, spec.accessories["db"].image.as_deref()),
+        (99, Some("valkey"))
+    );
+    assert_eq!(json!([spec.volumes[0].path, spec.volumes[0].size_mb]), json!(["/a", 77]));
+
+    fs::write(project.dir.path().join("function.toml"), "\nmemory = 1").unwrap();
+    let mistake = read(project.dir.path()).unwrap_err().to_string();
+    assert!(mistake.contains("line 2") && mistake.contains("memory"), "{mistake}");
+}
+
+#[test]
+fn a_checkout_without_its_variables_does_not_replace_those_of_production() {
+    let services = "services: {web: {image: a, environment: ['A=${A_OF_TEST:-0}']}}";
+    let deployed = Read::new(&[("compose.yaml", services), (".env", "A_OF_TEST=1")]).file.spec;
+    let mut project = Read::new(&[("compose.yaml", services)]);
+    let refusal = project.composed().follow(&deployed, &mut project.file.spec.clone()).unwrap_err();
+    assert!(refusal.to_string().contains("A_OF_TEST"), "{refusal}");
+    let mut spec = project.change(".env", "").clone();
+    project.composed().follow(&deployed, &mut spec).unwrap();
+    assert_eq!(spec.env["A"], "0");
+}
+
+#[test]
+fn a_project_that_release_1_2_has_converted_keeps_its_volumes_and_secrets() {
+    let earlier = include_str!("fixtures/converted-by-1.2/function.toml");
+    let services = include_str!("fixtures/converted-by-1.2/compose.yaml");
+    let deployed = function_file::parse(earlier, false).unwrap().spec;
+    let places = |volumes: &[muster_api::VolumeSpec]| {
+        volumes.iter().map(|it| format!("{}:{}", it.name, it.path)).collect::<BTreeSet<_>>()
     };
-    let mut project = Written::new(&[("compose.yaml", &file("'open:/b/data', 'own:/a/data', /c/data"))]);
-    assert_eq!(places(&project), "open:/b/data own:/a/data c-data:/c/data");
-    project.change("compose.yaml", &file("'own:/b/data', 'open:/a/data'"));
-    assert_eq!(places(&project), "open:/a/data own:/b/data c-data:/c/data");
-    project.change("compose.yaml", &file("'own:/b/data', 'open:/moved'"));
-    assert_eq!(places(&project), "open:/moved own:/b/data c-data:/c/data");
-}
-
-#[test]
-fn a_service_with_data_is_not_renamed() {
-    let text =
-        "services: {web: {image: a}, db: {image: postgres, volumes: ['pg:/pg']}, cache: {image: redis}}";
-    let mut project = Written::new(&[("compose.yaml", text)]);
-    project.change("compose.yaml", &text.replace("cache:", "queue:"));
-    assert!(project.spec.accessories.contains_key("queue"));
-    fs::write(project.dir.path().join("compose.yaml"), text.replace("db:", "postgres:")).unwrap();
-    let refusal = crate::ensure_function_file(project.dir.path()).unwrap_err().to_string();
-    assert!(refusal.contains("the service `db` by"), "{refusal}");
-}
-
-#[test]
-fn a_config_with_a_password_is_not_dropped() {
-    for (content, is_refused) in [("requirepass ${DB_PASSWORD}", true), ("appendonly yes", false)] {
-        let text = format!(
-            "services: {{web: {{image: a}}, cache: {{image: redis, configs: [c]}}}}\nconfigs: {{c: {{content: '{content}'}}}}"
-        );
-        let notes = said(&[("compose.yaml", &text), (".env", "DB_PASSWORD=hunter2")]);
-        assert_eq!(notes.starts_with("refused"), is_refused, "{notes}");
+    for earlier in [earlier.to_owned(), earlier.replace('\n', "\r\n")] {
+        let project = Read::new(&[("compose.yaml", services), ("function.toml", &earlier), DOCKERFILE]);
+        let mut spec = project.file.spec.clone();
+        project.composed().follow(&deployed, &mut spec).unwrap();
+        assert_eq!((project.file.name.as_str(), &spec.annotations), ("shop", &deployed.annotations));
+        assert_eq!(places(&spec.volumes), places(&deployed.volumes));
+        assert_eq!(places(&spec.accessories["db"].volumes), places(&deployed.accessories["db"].volumes));
+        assert_eq!(spec.accessories["db"].secret_env, deployed.accessories["db"].secret_env);
+        assert_eq!(spec.accessories["mail"].stack.as_ref().unwrap().volumes_of.as_deref(), Some("."));
+        assert!(!project.own_text().contains("image"), "{}", project.own_text());
     }
-}
-
-#[test]
-fn a_container_that_only_holds_volumes_does_not_run() {
-    let text = "services: {web: {image: a}, data: {image: postgres, command: 'true'}, db: {image: postgres, command: postgres}}";
-    assert_eq!(Written::new(&[("compose.yaml", text)]).spec.accessories.keys().collect::<Vec<_>>(), ["db"]);
-}
-
-#[test]
-fn a_password_that_is_not_set_is_refused() {
-    let services = "services: {web: {image: a, ports: ['80:80'], environment: ['A=${ADMIN_PASSWORD}', 'B=${API_TOKEN}', 'C=${TITLE}']}}";
-    let refusal = said(&[("compose.yaml", services)]);
-    assert!(
-        refusal.starts_with("refused") && refusal.contains("ADMIN_PASSWORD") && refusal.contains("API_TOKEN"),
-        "{refusal}"
-    );
-    let notes = said(&[("compose.yaml", services), (".env", "ADMIN_PASSWORD=hunter2\nAPI_TOKEN=")]);
-    assert!(!notes.starts_with("refused") && notes.contains("TITLE"), "{notes}");
 }

@@ -155,7 +155,7 @@ impl<'a> Page<'a> {
             "f64" => "float".to_owned(),
             "PathBuf" => "path".to_owned(),
             "Value" => "any".to_owned(),
-            "Table" | "Dockerfile" => "table".to_owned(),
+            "Table" | "ComposeSettings" | "Dockerfile" => "table".to_owned(),
             "Interpreters" => "table of strings".to_owned(),
             name if STRINGS.contains(&name) => "string".to_owned(),
             _ => match self.sources.nearest_enum(&name, source) {
@@ -175,9 +175,19 @@ impl<'a> Page<'a> {
             let name = match variant.fields.iter().next() {
                 Some(untagged) => self.type_of(&untagged.ty, source).0,
                 None => {
-                    let case = serde_option(&declaration.attrs, "rename_all");
-                    assert_eq!(case.as_deref(), Some("lowercase"), "the variants of `{}`", declaration.ident);
-                    format!("`\"{}\"`", variant.ident.to_string().to_lowercase())
+                    let joint = match serde_option(&declaration.attrs, "rename_all").as_deref() {
+                        Some("lowercase") => "",
+                        Some("snake_case") => "_",
+                        other => panic!("the variants of `{}` are {other:?}", declaration.ident),
+                    };
+                    let mut name = String::new();
+                    for letter in variant.ident.to_string().chars() {
+                        if letter.is_uppercase() && !name.is_empty() {
+                            name += joint;
+                        }
+                        name.push(letter.to_ascii_lowercase());
+                    }
+                    format!("`\"{name}\"`")
                 }
             };
             let description = doc_comment(&variant.attrs);

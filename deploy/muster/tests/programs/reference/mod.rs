@@ -36,7 +36,8 @@ const FUNCTION_TABLES: &str = r#"
     volumes = [{ name = "", path = "" }]
     tenants = { from = "header" }
     workers.NAME = { command = [] }
-    accessories.NAME = { volumes = [{ name = "", path = "" }] }
+    stack = {}
+    accessories.NAME = { stack = {}, volumes = [{ name = "", path = "" }] }
 "#;
 
 /// As [`FUNCTION_TABLES`].
@@ -66,6 +67,7 @@ fn the_function_toml_page_is_current() {
     page.add_key("FunctionFile", "name", "required");
     page.add_key("FunctionFile", "build", "unset");
     page.add_key("FunctionFile", "dockerfile", "unset");
+    page.add_key("FunctionFile", "compose", "unset");
     page.add_key("FunctionFile", "interpreters", "unset");
     page.add_key("FunctionFile", "shared_env", "unset");
     page.add_key("FunctionFile", "environments", "unset");
