@@ -190,3 +190,23 @@ async fn the_settings_of_the_guide_add_to_a_compose_file() {
     .await;
     assert_eq!(lines, ["\"/uploads\"", "\"stripe\"", ": 2048", ": 24000"], "{said}");
 }
+
+#[test(needs(SANDBOX, PYTHON, BUSYBOX))]
+async fn an_app_with_a_worker_keeps_its_volume_when_it_follows_its_compose_file() {
+    let earlier = "volumes = [{ name = 'files', path = '/srv' }]\nport = 8000\nmemory_mb = 32\nstop_grace_ms = 1000\n\
+                   container.args = ['httpd', '-f', '-p8000', '-h', '/srv']\n\
+                   workers.mail.command = ['sh', '-c', 'echo worker >>/srv/log; exec sleep 999']\n";
+    let services = r#"
+x-box: &box {image: $IMAGE, mem_limit: 32m, stop_grace_period: 1s, volumes: ["files:/srv"]}
+services:
+  web: {<<: *box, command: httpd -f -p8000 -h /srv, ports: ["80:8000"]}
+  mail: {<<: *box, command: "sh -c 'echo service >>/srv/log; exec sleep 999'"}
+"#;
+    let (lines, said) = lines_of(
+        &[("compose.yaml", services), ("function.toml", earlier)],
+        r#"echo "image = '$IMAGE'" >>function.toml; muster up >&2
+           echo "name = 'shop'" >function.toml; muster up >&2; get shop /log"#,
+    )
+    .await;
+    assert_eq!(lines, ["worker", "service"], "{said}");
+}

@@ -96,3 +96,34 @@ fn a_mistake_is_named_without_its_value() {
         assert!(mistake.contains(part) && !mistake.contains("hunter2"), "{text}\n{mistake}");
     }
 }
+
+#[test]
+fn the_files_and_the_name_are_chosen_as_in_compose() {
+    let web =
+        "services: {web: {image: a, env_file: app.env, command: 'bot $STAGE $COMPOSE_PROJECT_NAME #ops'}}";
+    let dir = folder(&[
+        ("compose.yaml", &format!("name: shop\n{web}")),
+        (".env", "STAGE=dev"),
+        (".env.test", "STAGE=test"),
+        ("app.env", "PLACE=top"),
+        ("deploy/live.yaml", web),
+        ("deploy/.env", "STAGE=live"),
+        ("deploy/app.env", "PLACE=below"),
+    ]);
+    for (files, variable, expected) in [
+        (&[][..], ("", ""), ["dev", "shop", "top"]),
+        (&[], ("COMPOSE_ENV_FILES", ".env.test"), ["test", "shop", "top"]),
+        (&[], ("COMPOSE_PROJECT_NAME", "own"), ["dev", "own", "top"]),
+        (&[], ("COMPOSE_FILE", "deploy/live.yaml"), ["dev", "deploy", "below"]),
+        (&["deploy/live.yaml".to_owned()], ("", ""), ["live", "deploy", "below"]),
+    ] {
+        let shell = [(variable.0.to_owned(), variable.1.to_owned())].into();
+        let web = &load_with(dir.path(), files, shell).unwrap().unwrap().document["services"]["web"];
+        assert_eq!(
+            web["command"],
+            json!(["bot", expected[0], expected[1], "#ops"]),
+            "{files:?} {variable:?}"
+        );
+        assert_eq!(web["environment"]["PLACE"], expected[2]);
+    }
+}
