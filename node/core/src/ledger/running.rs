@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{UnitCounts, Usage, UsageRow};
 use crate::ids::{AccountName, FunctionName, InstanceId, TenantId};
 use crate::maps::Map;
+use crate::plans::parents_of;
 use crate::units::Timestamp;
 
 type Key = (AccountName, FunctionName, InstanceId, Option<TenantId>);
@@ -30,8 +31,8 @@ impl Running {
         let held = self.0.remove(&key).unwrap_or_default();
         let settled = detail.withdrawn.minus(&held);
         let mut held = held.minus(&detail.withdrawn);
-        held.add(&detail.running.minus(&settled));
-        row.usage.units = row.usage.units.minus(&settled);
+        held.add(&unsettled(&detail.running, &settled));
+        row.usage.units = unsettled(&row.usage.units, &settled);
         if !held.is_empty() {
             self.0.insert(key, held);
         }
@@ -59,8 +60,37 @@ impl Running {
     }
 }
 
+/// A later report may move tokens to a unit of their own, such as `reasoning_tokens`. Those that were settled under their parent's name
+/// are not charged again.
+fn unsettled(units: &UnitCounts, settled: &UnitCounts) -> UnitCounts {
+    let moved = settled.minus(units);
+    let rest = units.minus(settled);
+    let of_parent = |name| {
+        parents_of(name)
+            .flat_map(|parent| moved.iter().filter(move |(it, _)| it.as_str() == parent))
+            .map(|(_, count)| count)
+            .sum()
+    };
+    rest.iter().map(|(name, count)| (name, count.saturating_sub(of_parent(name)))).collect()
+}
+
 fn row(key: &Key, units: &UnitCounts, now: Timestamp) -> UsageRow {
     let (account, function, instance, tenant) = key.clone();
     let usage = Usage { units: units.clone(), ..Usage::default() };
     UsageRow { usage, ..UsageRow::new(account, function, instance, tenant, now) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::UnitName;
+
+    #[test]
+    fn settled_tokens_that_turn_out_to_be_reasoning_are_not_charged_again() {
+        let names: [UnitName; 2] =
+            ["completion_tokens", "reasoning_tokens"].map(|name| name.parse().unwrap());
+        let of = |counts: [u64; 2]| names.iter().zip(counts).collect::<UnitCounts>();
+        assert_eq!(unsettled(&of([20, 100]), &of([70, 0])), of([0, 50]));
+        assert_eq!(unsettled(&of([90, 30]), &of([70, 0])), of([20, 30]));
+    }
 }

@@ -277,3 +277,32 @@ fn a_whole_response_without_a_report_is_uncounted() {
         assert_eq!(tally.is_uncounted(), is_uncounted, "{body}");
     }
 }
+
+#[test]
+fn zeros_that_only_fill_a_report_change_nothing() {
+    let end = |counts: &str| MESSAGE_END.replace("5}", &format!("5,{counts}}}"));
+    let zeros = vllm_token(0, 0).replace("37", "0");
+    for (all, expected) in [
+        (&[MESSAGE_START, &end(r#""input_tokens":1,"cache_read_input_tokens":0"#)], [1, 5, 36, 0]),
+        (&[MESSAGE_START, &end(r#""input_tokens":37,"cache_read_input_tokens":0"#)], [37, 5, 0, 0]),
+        (&[MESSAGE_START, &end(r#""input_tokens":0,"cache_read_input_tokens":37"#)], [0, 5, 37, 0]),
+        (&[&vllm_token(0, 5), &vllm_token(0, 0)], [37, 5, 0, 0]),
+        (&[&zeros, &zeros], [0, 2, 0, 0]),
+    ] {
+        Case { units: FOUR, request: Some(r#"{"stream":true}"#), ..Case::default() }
+            .check(&events(all), &expected);
+    }
+}
+
+#[test]
+fn a_prompt_is_not_recorded_before_its_price_is_known() {
+    let running = events(&[&vllm_token(0, 1)]);
+    let all = running.clone() + &events(&[CHAT_END]);
+    for (units, body, prompt) in [(TWO, &running, Some(37)), (FOUR, &running, None), (FOUR, &all, Some(1))] {
+        let tally = Case { is_cut: true, ..Case::default() }.read(&for_test(units).0, &[body.as_bytes()]);
+        let recorded =
+            tally.so_far().iter().find(|(name, _)| name.as_str() == "prompt_tokens").map(|(_, count)| count);
+        assert_eq!(recorded, prompt, "{units:?} {body}");
+        assert_eq!(tally.is_settled(), prompt.is_some());
+    }
+}

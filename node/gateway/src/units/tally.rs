@@ -211,6 +211,7 @@ impl ReportedUnits {
             _ if is_generated_tokens(name) => {
                 cancels || self.is_streamed && has_reported_all && self.reports > 0
             }
+            "cached_tokens" => !self.is_prompt_open(),
             part if part.contains("cache") => true,
             _ => self.is_streamed && (self.tokens.has_prompt() || counts.contains_key(name)),
         };
@@ -219,13 +220,29 @@ impl ReportedUnits {
 
     /// The units that are charged if the response ends now.
     pub(crate) fn charged(&self) -> UnitCounts {
-        let is_generation = self.asked.is_completion && self.is_streamed && self.is_success;
-        self.delivered(is_generation && self.reports == 0)
+        self.delivered(self.is_unreported_generation(), self.is_withheld)
+    }
+
+    /// As much of that as no later report can take back.
+    pub(crate) fn surely_charged(&self) -> UnitCounts {
+        self.delivered(self.is_unreported_generation(), true)
     }
 
     /// The units that are charged if the host fails now.
     pub(crate) fn so_far(&self) -> UnitCounts {
-        if self.asked.identity.is_read() { UnitCounts::default() } else { self.delivered(true) }
+        if self.asked.identity.is_read() { UnitCounts::default() } else { self.delivered(true, true) }
+    }
+
+    fn is_unreported_generation(&self) -> bool {
+        self.asked.is_completion && self.is_streamed && self.is_success && self.reports == 0
+    }
+
+    /// Whether the price of the prompt is still unknown. vLLM says only at the end how much of it was cached.
+    fn is_prompt_open(&self) -> bool {
+        let name = "cached_tokens";
+        let is_counted =
+            self.tokens.has_cached() || self.found.contains_key(name) || self.stated.contains_key(name);
+        self.is_streamed && self.units.names.contains(name) && !is_counted
     }
 
     pub(crate) fn stored(&self) -> Option<StoredResponse> {
@@ -237,11 +254,13 @@ impl ReportedUnits {
     }
 
     /// `counts_events`: an event with text that no report covers is one token, which is the least that it can have.
-    fn delivered(&self, counts_events: bool) -> UnitCounts {
+    /// `is_unfinished`: the last report is not among those that were read.
+    fn delivered(&self, counts_events: bool, is_unfinished: bool) -> UnitCounts {
         if self.is_withheld && self.passed.is_none() {
             return UnitCounts::default();
         }
-        let mut delivery = Delivery::default();
+        let mut delivery =
+            Delivery { omits_prompt: is_unfinished && self.is_prompt_open(), ..Delivery::default() };
         match &self.cut {
             None if counts_events => delivery.unreported = self.events - self.reported_events,
             Some(cut) if cut.reports == self.reports => delivery.unreported = cut.unreported_events,
@@ -356,7 +375,7 @@ impl ReportedUnits {
         if let Some(usage) = value.usage {
             report["usage"] = serde_json::from_slice(&usage)
                 .map_err(|_| "it is not a JSON object of at most 16 KiB".to_owned())?;
-            self.tokens.remove_fillers(&mut report);
+            self.tokens.remove_fillers(&mut report, self.events > 0);
             let counts = self.parse_object(&report["usage"])?;
             self.found.extend(counts);
         }

@@ -77,6 +77,7 @@ pub(super) struct TokenReports {
 pub(super) struct Delivery {
     pub(super) unreported: u64,
     pub(super) undelivered: u64,
+    pub(super) omits_prompt: bool,
 }
 
 /// The prompt or the generated tokens.
@@ -129,16 +130,26 @@ impl TokenReports {
         tokens[GENERATED].is_some()
     }
 
-    /// Some servers fill the counts that a later report does not repeat with zeros. No prompt is empty, so those are removed.
-    pub(super) fn remove_fillers(&self, report: &mut Value) {
-        let has_prompt = tokens_of(report)[..GENERATED].iter().any(|count| count.is_some_and(|it| it > 0));
-        if let Some(usage) = report["usage"].as_object_mut()
-            && self.has_prompt()
-            && !has_prompt
-        {
-            let details = ["prompt_tokens_details", "input_tokens_details"];
-            usage.retain(|name, count| *count != 0 && !details.contains(&name.as_str()));
+    /// Some servers fill the counts that they do not know or repeat with zeros, which must not replace earlier ones.
+    /// `has_text`: whether something was generated, so that a report of only zeros is none.
+    pub(super) fn remove_fillers(&self, report: &mut Value, has_text: bool) {
+        let new = tokens_of(report);
+        let earlier = self.totals().0;
+        let is_void = has_text && new[PROMPT].is_some() && new.iter().flatten().all(|count| *count == 0);
+        let divides_prompt_anew =
+            (0..GENERATED).any(|field| new[field] > Some(0) && new[field] != earlier[field]);
+        for field in (0..PLACES.len()).filter(|field| new[*field] == Some(0)) {
+            if is_void || earlier[field] > Some(0) && !(field < GENERATED && divides_prompt_anew) {
+                for place in PLACES[field].iter().filter(|place| place.starts_with("usage.")) {
+                    report.pointer_mut(&format!("/{}", place.replace('.', "/"))).map(Value::take);
+                }
+            }
         }
+    }
+
+    /// Whether a report has said how much of the prompt was cached.
+    pub(super) fn has_cached(&self) -> bool {
+        self.totals().0[CACHED..=CACHE_READ].iter().any(Option::is_some)
     }
 
     pub(super) fn generated(&self) -> Option<u64> {
@@ -177,11 +188,12 @@ impl TokenReports {
         let written = unless_declared(CACHE_WRITE, "cache_creation_input_tokens");
         // The reports of rerankers have only a total.
         let is_all_prompt = tokens[GENERATED].is_none() && !declared.contains("total_tokens");
+        let count = if is_all_prompt { tokens[PROMPT].or(tokens[TOTAL]) } else { tokens[PROMPT] };
         let prompt = Quantity {
             names: ["prompt_tokens", "input_tokens"],
-            count: if is_all_prompt { tokens[PROMPT].or(tokens[TOTAL]) } else { tokens[PROMPT] },
+            count,
             omitted: add(read, written).unwrap_or(0),
-            undelivered: 0,
+            undelivered: if delivery.omits_prompt { add(count, written).unwrap_or(0) } else { 0 },
             part_name: "cached_tokens",
             part: read.or(tokens[CACHED]),
         };
