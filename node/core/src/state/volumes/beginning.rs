@@ -21,9 +21,10 @@ impl ClusterState {
         let Some(volume) = self.volumes.get(id) else { return };
         let has_worker = self.users_of(volume).any(|(_, user)| self.counts_at_once(user));
         if self.version >= SAFE_DEFAULTS_SINCE && !volume.is_shared && !has_worker {
-            let is_kept = |user: &Instance| user.is_one_off() && !self.is_first_release(user);
-            let beginning = (!self.users_of(volume).any(|(_, user)| is_kept(user))).then_some(content);
+            let users: Vec<_> = self.users_of(volume).map(|(_, user)| user.clone()).collect();
             self.volumes.update(id, |volume| volume.is_new = true);
+            let has_command = users.iter().any(|user| user.is_one_off() && !self.is_first_release(user));
+            let beginning = (!has_command).then_some(content);
             self.change_new_volumes(&[id], |volume| volume.beginning = beginning);
         }
     }
@@ -147,8 +148,7 @@ impl ClusterState {
             self.functions.get(instance.function.as_str()).and_then(|it| it.version(instance.version));
         let mut volumes = instance.volumes.iter().filter_map(|id| self.volumes.get(*id));
         instance.cause.trigger == Trigger::Release
-            && instance.tenant.is_none()
-            && version.is_some_and(|it| !it.spec.is_worker() && !it.spec.is_portless())
+            && version.is_none_or(|it| !it.spec.is_worker() && !it.spec.is_portless())
             && volumes.all(|it| it.is_new || it.history.latest().is_none())
     }
 
