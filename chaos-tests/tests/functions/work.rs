@@ -243,6 +243,34 @@ async fn a_scheduled_command_that_fails_runs_once() {
     assert_eq!(schedule.catch_up, muster_api::CatchUp::One);
 }
 
+#[test(slow)]
+#[ignore = "left to .ci/full: waits for real time"]
+async fn a_scheduled_command_is_neither_cut_by_a_restart_nor_doubled_by_a_crash() {
+    let desk = Desk::with_defaults().await;
+    let log = desk.dir.path().join("log");
+    let command =
+        format!("exec >>{}; echo began; for _ in $(seq 30); do echo $$; sleep 1; done", log.display());
+    let spec = format!(
+        "command = ['cat']\nprotocol = 'stdio'\nschedules = [{{ name = 'a', cron = '@yearly', command = '{command}' }}]\nscaling.keep_alive_ms = 1000"
+    );
+    desk.write("nightly", &[("function.toml", &spec)]);
+    desk.shell("muster up nightly");
+    for instance in desk.live("nightly").await {
+        desk.await_end(&instance).await;
+    }
+    for is_killed in [false, true] {
+        desk.shell(": >log; muster schedule run nightly a >run; timeout 60 sh -c 'until test -s log; do sleep 0.1; done'");
+        let host = desk.live("nightly").await[0].node;
+        if is_killed { desk.cluster.kill(host) } else { desk.cluster.terminate(host) }.unwrap();
+        desk.cluster.ended_within(host, Duration::from_secs(60)).await.unwrap();
+        desk.cluster.restart(host).await.unwrap();
+        let (turns, _) = desk.shell(
+            "muster result $(cat run) --wait >/dev/null; grep -c began log; grep -v began log | uniq | wc -l",
+        );
+        assert_eq!(turns, if is_killed { "2\n2\n" } else { "1\n1\n" });
+    }
+}
+
 #[test(slow, needs(PYTHON))]
 #[ignore = "left to .ci/full: waits for real time"]
 async fn a_node_that_stops_finishes_its_long_work() {
@@ -358,6 +386,30 @@ async fn a_first_start_that_fails_begins_again_from_what_commands_have_left() {
     write_database(&desk, "db", "pass", volume);
     desk.shell("muster up db");
     desk.await_line("db", "tables: orders schemas").await;
+}
+
+#[test(needs(PYTHON))]
+async fn a_first_release_that_fails_begins_again_from_nothing() {
+    let desk = Desk::with_defaults().await;
+    let spec = "command = ['ls', 'data']\nprotocol = 'stdio'\nvolumes = [{ name = 'data', path = 'data', size_mb = 16 }]\n";
+    let release = |end: &str| format!("release = 'test -e data/mark && exit; touch data/mark; {end}'\n");
+    desk.write("shop", &[("function.toml", &(spec.to_owned() + &release("false")))]);
+    desk.shell("! muster up shop");
+    let (tables, _) =
+        desk.up("shop", &[("function.toml", &(spec.to_owned() + &release("touch data/orders")))]);
+    assert!(tables.contains("orders"), "{tables}");
+
+    // It fails once for each tenant, and is repeated.
+    let once = format!(
+        "test -e {0}/seen$MUSTER_TENANT || {{ touch {0}/seen$MUSTER_TENANT; exit 1; }}; touch data/orders",
+        desk.dir.path().display()
+    );
+    desk.write(".", &[("seen", "")]);
+    desk.write("chat", &[("function.toml", &format!("{spec}tenants.from = 'header'\n{}", release(&once)))]);
+    let (tables, _) = desk.shell(
+        "muster up chat >&2; for _ in $(seq 30); do muster invoke chat --tenant ada && break; sleep 1; done",
+    );
+    assert!(tables.contains("orders"), "{tables}");
 }
 
 #[test(needs(PYTHON))]

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName};
 use muster_agent::commands::Commands;
 use muster_api::{ExecInput, ExecMessage};
-use muster_core::calls::{Call, CallId, CallKind, Command, ScheduleKey};
+use muster_core::calls::{self, Call, CallId, CallKind, Command, ScheduleKey};
 use muster_core::ids::InstanceId;
-use muster_core::instances::{self, DrainReason, Exec, Phase};
+use muster_core::instances::{self, DrainReason, EXEC_LEASE, Exec, Phase, Trigger};
+use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Command as Any, Rejection};
 use muster_util::random;
 use tokio::time::{Instant, sleep};
@@ -19,6 +20,7 @@ use super::worker::RETRY;
 use super::{CallResponse, Calls};
 
 const POLL: Duration = Duration::from_millis(50);
+const KILLED_WITHIN: Duration = Duration::from_secs(2);
 /// A run has the statuses of an invocation, so that the same rules retry and postpone it.
 const SUCCEEDED: u16 = 200;
 const GONE: u16 = 410;
@@ -63,7 +65,28 @@ impl ScheduledCommand {
 }
 
 impl Calls {
+    /// Whether a scheduled command that began before a time needs this node, as its host or to follow it.
+    pub fn has_command_from_before(&self, time: Timestamp) -> bool {
+        let state = self.consensus.cluster_state();
+        let own = self.consensus.node();
+        let is_hosted = |call: &Call| {
+            let mut here = state.instances.on_node(own);
+            here.any(|(_, it)| it.function == call.function && it.cause.trigger == Trigger::Exec)
+        };
+        state.nodes.iter().any(|(node, _)| {
+            state.calls.running_on(node).any(|(_, call)| {
+                matches!(call.phase, calls::Phase::Running { since, .. } if since <= time)
+                    && ScheduledCommand::of(&state, call).is_some()
+                    && (node == own || is_hosted(call))
+            })
+        })
+    }
+
     pub(super) async fn run_command(&self, id: CallId, call: &Call, command: ScheduledCommand) -> Attempt {
+        // The command of the previous attempt may still run on a host that has failed.
+        if call.attempts > call.attempts_before + 1 {
+            sleep(EXEC_LEASE.to_duration() + KILLED_WITHIN).await;
+        }
         let instance = match self.place(call, command.version).await {
             Ok(instance) => instance,
             Err((status, problem)) => return Attempt { not_started: true, ..ended(status, Some(problem)) },

@@ -236,7 +236,9 @@ impl Node {
         services.hand_over(self.incarnation).await;
         // With the port still open, because no other node may serve its clients.
         let began = Instant::now();
-        services.await_work(began, || gateway.work_before(began)).await;
+        let now = services.consensus.now();
+        let command = || services.calls.has_command_from_before(now).then_some(muster_gateway::Work::Awaited);
+        services.await_work(began, || command().or_else(|| gateway.work_before(began))).await;
         let is_overdue = async || {
             tokio::time::sleep(STOP_LIMIT).await;
             services

@@ -18,8 +18,6 @@ use super::actions::{Outcome, masked, propose, remove};
 use super::context::Context;
 use super::startup::Failure;
 
-/// Long enough for a client to find another node, and for the cluster to elect a leader.
-const EXEC_LEASE: Millis = Millis::from_secs(15);
 const PORT_OF_PORTLESS: u16 = 8080;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const BUDGET_CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -33,7 +31,7 @@ const KEPT_BYTES: usize = 128 * 1024;
 pub(super) fn adapted(mut spec: Arc<Spec>, instance: &Instance) -> Arc<Spec> {
     let lease = match instance.cause.trigger {
         Trigger::Release => RELEASE_LEASE,
-        Trigger::Exec => EXEC_LEASE,
+        Trigger::Exec => muster_core::instances::EXEC_LEASE,
         _ => return spec,
     };
     let changed = Arc::make_mut(&mut spec);

@@ -41,9 +41,10 @@ impl Gaps {
     }
 
     pub(super) fn into_messages(mut self, state: &ClusterState, query: &Query) -> Vec<(NodeId, Record)> {
-        let callee = query.function.clone().into();
-        let in_range = state.instances.ended(&callee).filter(|instance| {
-            instance.ended_at.is_some_and(|at| at.0.saturating_mul(1_000_000) > query.after_ns)
+        let in_range = state.instances.iter().map(|(_, instance)| instance).filter(|instance| {
+            instance.function == query.function
+                && instance.tenant.is_none()
+                && instance.ended_at.is_some_and(|at| at.0.saturating_mul(1_000_000) > query.after_ns)
         });
         let mut returned = BTreeMap::new();
         for instance in in_range {

@@ -13,6 +13,9 @@ use crate::version::Version;
 pub const ONE_OFFS_SINCE: Version = Version(10);
 /// The commands of users that run in one function at the same time. `scaling.max` does not count them.
 pub const EXECS_MAX: usize = 16;
+/// An instance kills a user's command that nobody has asked about for this long. That is enough for a client to find another node,
+/// and for the cluster to elect a leader.
+pub const EXEC_LEASE: Millis = Millis::from_secs(15);
 /// An instance kills its release command if its host has not renewed its lease for this long.
 pub const RELEASE_LEASE: Millis = Millis::from_secs(10);
 /// A host renews that lease only within this time of beginning a linearizable read that shows the instance as live.

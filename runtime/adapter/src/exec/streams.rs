@@ -77,6 +77,10 @@ impl Streams {
     pub(super) async fn collect(&self, mut pipe: impl AsyncRead + Unpin, is_stderr: bool, is_logged: bool) {
         let mut buffer = vec![0; CHUNK_BYTES];
         loop {
+            // The log gets all, even while the node is away.
+            if is_logged {
+                self.0.send_modify(|state| state.forget_all_but(CHUNKS_MAX / 2));
+            }
             self.until(|state| state.output.chunks.len() < CHUNKS_MAX).await;
             let abandoned = async {
                 self.until(|state| state.has_ended).await;
@@ -125,6 +129,10 @@ impl Streams {
 }
 
 impl State {
+    fn forget_all_but(&mut self, chunks: usize) {
+        self.confirm(self.confirmed + self.output.chunks.len().saturating_sub(chunks) as u64);
+    }
+
     fn confirm(&mut self, received: u64) {
         let new = usize::try_from(received.saturating_sub(self.confirmed)).unwrap_or(usize::MAX);
         let new = new.min(self.output.chunks.len());
