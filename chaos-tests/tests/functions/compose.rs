@@ -210,3 +210,24 @@ services:
     .await;
     assert_eq!(lines, ["worker", "service"], "{said}");
 }
+
+#[test(needs(SANDBOX, PYTHON, BUSYBOX))]
+async fn services_that_mount_the_same_sources_share_what_they_add() {
+    let services = r#"
+x-box: &box {image: $IMAGE, mem_limit: 32m, stop_grace_period: 1s}
+services:
+  web:
+    <<: *box
+    command: httpd -f -p8000 -h /srv
+    ports: ["80:8000"]
+    volumes: ["./src:/srv:ro"]
+    depends_on: {install: {condition: service_completed_successfully}}
+  install: {<<: *box, command: "sh -c 'mkdir -p /app/vendor; cat /app/index.php >>/app/vendor/all'", volumes: ["./src:/app"]}
+"#;
+    let (lines, said) = lines_of(
+        &[("compose.yaml", services), ("src/index.php", "one\n")],
+        "muster up >&2; echo two >src/index.php; muster up >&2; get shop /index.php; get shop /vendor/all",
+    )
+    .await;
+    assert_eq!(lines, ["two", "one", "two"], "{said}");
+}

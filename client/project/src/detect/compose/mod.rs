@@ -187,7 +187,7 @@ pub(super) fn is_deployed(tree: &Tree, builds: fn(&Path) -> bool) -> Result<bool
     };
     let is_plain = built.dockerfile() == tree.dir.join("Dockerfile") && entries(built.build).count() == 1;
     let can_build = || if is_plain { builds(&tree.dir) } else { platform::is_installed("docker") };
-    Ok(!has_sources || !built.dockerfile_text().is_empty() && can_build())
+    Ok(!has_sources || !built.dockerfile_text().is_empty() && (project.services.len() > 1 || can_build()))
 }
 
 /// The values of the Compose file in `dir`, for a function file that names its secrets but does not add to it.

@@ -13,6 +13,8 @@ use super::sharing::{Data, Source};
 use crate::detect::tree::{Tree, is_committed, matches};
 use crate::detect::usage::items;
 use crate::detect::volumes::{CODE, DISPOSABLE};
+use crate::function_file;
+use crate::walk::{BUILD_DIR, IGNORE_FILE, Rules};
 
 /// A bound directory with such a name or target has data, even if it is not empty.
 const DATA: &str = r"(?i)(^|[/_.-])(\w*data|media|storage|uploads|instance|volumes)(/|$)";
@@ -26,6 +28,10 @@ const READ: &str = r"^/(usr/local/)?etc/|^/usr/share/";
 const SYSTEM: &str = r"^/(dev|proc|sys|(var/)?run)(/|$)";
 /// A volume here would hide what later builds install.
 const INSTALLED: &str = r"/\.?(node_modules|vendor|bundle|v?env|next|static|staticfiles|assets)/?$";
+/// Of those, the ones that never have uploads.
+const DEPENDENCIES: &str = r"/\.?(node_modules|vendor|bundle|v?env|next)/?$";
+/// Each is a mount.
+const ENTRIES_MAX: usize = 48;
 /// A server keeps its data beside such files.
 const SETTINGS: &str = r"(^|/)\.[^/]*$|\.(conf|cfg|ini|toml|ya?ml|json|xml|env)$";
 const SETTINGS_MAX: usize = 16;
@@ -90,11 +96,7 @@ impl<'d> Converter<'_, 'd> {
             Some("bind") => self.bind(service, mount, part),
             Some("tmpfs") => None,
             _ if source.is_empty() && is_data => Some(Source::Anonymous(service.name, target)),
-            // Services also share what one of them has built, or a socket.
-            _ if is_data
-                || (users().count() > 1 || mount["read_only"] == true && !source.is_empty())
-                    && !matches("/(node_modules|vendor)$", target) =>
-            {
+            _ if is_data || !source.is_empty() && is_kept(target, users().count() > 1) => {
                 Some(Source::Named(source))
             }
             // It keeps a directory of the image from being hidden.
@@ -131,15 +133,28 @@ impl<'d> Converter<'_, 'd> {
             self.refuse(service, &format!("mounts {shown}, which {why}"));
             return None;
         }
-        let is_written = path.is_dir()
-            && mount["read_only"] != true
-            && !matches(READ, target)
-            && !target.contains("initdb.d");
+        let is_written = path.is_dir() && mount["read_only"] != true && is_for_writing(target);
         if is_written && let Some(files) = settings_in(path) {
             for file in files {
                 part["container"]["mounts"][format!("{target}/{file}")] = format!("{shown}/{file}").into();
             }
             return Some(Source::Beside(source));
+        }
+        if self.is_shared_for_writing(source) {
+            self.share_sources(service, mount, part);
+            return Some(Source::Beside(source));
+        }
+        // A write would be undone at the next start, so it fails instead.
+        if path.is_file()
+            && mount["read_only"] != true
+            && !matches(READ, target)
+            && !matches(AUTHORED, target)
+        {
+            push(&mut part["container"]["read_only"], target.into());
+            self.note(
+                service,
+                &format!("cannot write to {target}: if it must, move that file into a named volume"),
+            );
         }
         if is_written {
             let text = format!(
@@ -149,6 +164,60 @@ impl<'d> Converter<'_, 'd> {
         }
         part["container"]["mounts"][target] = shown.into();
         None
+    }
+
+    /// Whether several services mount a directory, and one of them may write what another one reads.
+    fn is_shared_for_writing(&self, source: &str) -> bool {
+        let mounts = self
+            .project
+            .services
+            .iter()
+            .filter_map(|it| items(&it.keys["volumes"]).find(|mount| mount["source"] == source));
+        let mounts: Vec<_> = mounts.collect();
+        let may_write = |mount: &&Value| {
+            mount["read_only"] != true && mount["target"].as_str().is_some_and(is_for_writing)
+        };
+        Path::new(source).is_dir() && mounts.len() > 1 && mounts.iter().any(may_write)
+    }
+
+    /// Lays each entry of a directory over a volume, which gets what the services add.
+    fn share_sources(&mut self, service: &Service<'d>, mount: &Value, part: &mut Value) {
+        let source = Path::new(mount["source"].as_str().unwrap_or_default());
+        let target = mount["target"].as_str().unwrap_or_default().trim_end_matches('/');
+        let mut rules = Rules::new(self.dir, IGNORE_FILE);
+        let mut names = names_in(&source.to_string_lossy());
+        names.retain(|name| {
+            let path = source.join(name);
+            let own = path.to_string_lossy();
+            let is_taken =
+                items(&service.keys["volumes"]).any(|other| other["target"] == format!("{target}/{name}"));
+            let is_data = |user: &Service<'_>| {
+                items(&user.keys["volumes"]).any(|it| it["source"] == *own && has_data(self.dir, user, it))
+            };
+            ![".git", BUILD_DIR, function_file::NAME].contains(&name.as_str())
+                && (path.is_file() || has_files(&own))
+                && is_within(self.dir, &own)
+                && !is_taken
+                && !self.project.services.iter().any(is_data)
+                && !rules.matched(&path, path.is_dir()).is_ignore()
+        });
+        if names.len() > ENTRIES_MAX {
+            let why = format!(
+                "shares {target} with another service, which has more than {ENTRIES_MAX} entries: mount it with `:ro`"
+            );
+            return self.refuse(service, &why);
+        }
+        for name in names {
+            let place = format!("{target}/{name}");
+            if mount["read_only"] == true || is_database(&place) {
+                push(&mut part["container"]["read_only"], place.as_str().into());
+            }
+            part["container"]["mounts"][place] = relative(self.dir, &source.join(name)).into();
+        }
+        let text = format!(
+            "shares only what it adds to {target} itself, or to an empty directory there: mount a named volume on others that it writes"
+        );
+        self.note(service, &text);
     }
 
     fn config(&mut self, service: &Service<'d>, mount: &Value, part: &mut Value) {
@@ -196,6 +265,19 @@ impl<'d> Converter<'_, 'd> {
             self.out.files.insert(relative(self.dir, &file), text);
         }
     }
+}
+
+/// Whether a named volume that has no data of its own user is one all the same. Services share what one has built, or a socket.
+fn is_kept(target: &str, is_shared: bool) -> bool {
+    if is_shared {
+        !matches("/(node_modules|vendor)$", target)
+    } else {
+        !matches(SYSTEM, target) && !matches(DEPENDENCIES, target)
+    }
+}
+
+fn is_for_writing(target: &str) -> bool {
+    !matches(READ, target) && !target.contains("initdb.d")
 }
 
 /// Adds an item to a list, which may not exist yet, unless it has it.

@@ -140,7 +140,11 @@ pub(super) fn published(service: &Service<'_>) -> Vec<Published> {
         let Some(port) = entry["target"].as_u64().and_then(|port| u16::try_from(port).ok()) else { continue };
         let is_local = entry["host_ip"].as_str().is_some_and(|host| matches(r"\A(127\.|::1\z)", host));
         if all.iter().all(|known| known.port != port) {
-            all.push(Published { port, is_http: !is_store && !NOT_HTTP.contains(&port), is_local });
+            all.push(Published {
+                port,
+                is_http: !is_store && !NOT_HTTP.contains(&port) && !is_fastcgi(service, port),
+                is_local,
+            });
         }
     }
     let told = told_port(service);
@@ -162,6 +166,10 @@ pub(super) fn told_port(service: &Service<'_>) -> Option<u16> {
 pub(super) fn is_routed(service: &Service<'_>) -> bool {
     service.keys["labels"]["traefik.enable"] != "false"
         && service.labels().any(|(name, _)| matches(r"(?i)\Atraefik\.http\.routers\.", name))
+}
+
+fn is_fastcgi(service: &Service<'_>, port: u16) -> bool {
+    port == 9000 && (service.is_based_on("fpm") || matches("fpm", service.name))
 }
 
 fn has_pages(service: &Service<'_>) -> bool {

@@ -301,7 +301,11 @@ fn a_file_for_development_leaves_the_project_to_its_sources() {
         let dir = folder(&[("compose.yaml", text), ("Procfile", "web: a"), DOCKERFILE]);
         let tree = Tree::read(dir.path()).unwrap();
         assert_eq!(is_deployed(&tree, |_| true).unwrap(), is_used, "{text}");
-        assert!(!is_deployed(&tree, |_| false).unwrap(), "{text}");
+        assert_eq!(
+            is_deployed(&tree, |_| false).unwrap(),
+            is_used,
+            "a build that fails drops no service: {text}"
+        );
     }
 }
 
@@ -402,6 +406,30 @@ fn services_that_share_a_volume_name_one_owner() {
     assert_eq!(owner(&spec.accessories["db"].stack), None);
     assert_eq!(spec.container.read_only, ["/srv"]);
     assert_eq!(spec.accessories["db"].volumes.len(), 2);
+}
+
+#[test]
+fn what_a_service_writes_is_kept_or_cannot_be_written() {
+    let text = "services:\n  edge: {image: nginx, ports: [80], volumes: ['./src:/srv:ro']}\n  \
+                php: {build: ., ports: [9000], volumes: ['./src:/app', 'up:/static', './todos.json:/todos.json', './a.ini:/a.ini']}";
+    let local = [
+        ("src/index.php", ""),
+        ("src/lib/a.php", ""),
+        ("src/cache/.gitkeep", ""),
+        ("todos.json", "[]"),
+        ("a.ini", ""),
+    ];
+    let spec = Read::new(&[&local[..], &[("compose.yaml", text), ("Dockerfile", "FROM php:8-fpm")]].concat())
+        .file
+        .spec;
+    let php = &spec.accessories["php"];
+    assert_eq!(
+        json!(spec.container.mounts),
+        json!({"/srv/index.php": "src/index.php", "/srv/lib": "src/lib"})
+    );
+    assert_eq!(php.volumes.iter().map(|it| it.path.as_str()).collect::<Vec<_>>(), ["/app", "/static"]);
+    assert_eq!(php.volumes[0].name, spec.volumes[0].name);
+    assert_eq!((php.publish, &php.container.read_only[..]), (None, &["/todos.json".to_owned()][..]));
 }
 
 #[test]
