@@ -66,8 +66,7 @@ impl Tabs {
         if !cluster.can_end_requests(&tab.billing.account) {
             return None;
         }
-        let (units, least) =
-            tab.tally().map(|mut tally| (tally.surely_charged(), tally.charged_if_withheld()))?;
+        let (units, least) = tab.tally().map(|mut tally| (tally.charged(), tally.charged_if_withheld()))?;
         let state = tab.unless_ended()?;
         let busy = Millis(tab.busy_ms(&state, Instant::now()));
         let cost_of = |units: &UnitCounts| -> Option<RunningCost> {

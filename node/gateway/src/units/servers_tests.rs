@@ -131,10 +131,16 @@ fn every_format_reaches_the_declared_units() {
 fn no_token_is_charged_twice() {
     let anthropic = r#"{"usage":{"input_tokens":1,"cache_creation_input_tokens":10,"cache_read_input_tokens":100,"output_tokens":9,"output_tokens_details":{"thinking_tokens":7}}}"#;
     let translated = r#"{"usage":{"prompt_tokens":111,"cache_read_input_tokens":100,"prompt_tokens_details":{"cached_tokens":100},"completion_tokens":9,"completion_tokens_details":{"reasoning_tokens":7}}}"#;
+    let beside = r#"{"usage":{"prompt_tokens":100,"completion_tokens":60,"total_tokens":160,"cached_tokens":80,"reasoning_tokens":50}}"#;
     let apart = r#"{"usage":{"prompt_tokens":10,"completion_tokens":20,"total_tokens":330,"completion_tokens_details":{"reasoning_tokens":300}}}"#;
     for (units, stated, body, expected) in [
         (TWO, "", anthropic, &[111, 9][..]),
         (TWO, "", translated, &[111, 9]),
+        (FOUR, "", beside, &[20, 10, 80, 50]),
+        (FOUR, "", &beside.replace(r#","total_tokens":160"#, ""), &[100, 60, 80, 50]),
+        (FOUR, "", &beside.replace("cached_tokens", "prompt_cache_hit_tokens"), &[20, 10, 80, 50]),
+        (FOUR, "", &beside.replace("cached_tokens", "cache_read_input_tokens"), &[20, 10, 80, 50]),
+        (TWO, "", &apart.replace(r#","total_tokens":330"#, ""), &[10, 320]),
         (TWO, "", apart, &[10, 320]),
         (FOUR, "", apart, &[10, 20, 0, 300]),
         (&["total_tokens"], "", apart, &[330]),

@@ -220,21 +220,13 @@ impl ReportedUnits {
 
     /// The units that are charged if the response ends now.
     pub(crate) fn charged(&self) -> UnitCounts {
-        self.delivered(self.is_unreported_generation(), self.is_withheld)
-    }
-
-    /// As much of that as no later report can take back.
-    pub(crate) fn surely_charged(&self) -> UnitCounts {
-        self.delivered(self.is_unreported_generation(), true)
+        let is_generation = self.asked.is_completion && self.is_streamed && self.is_success;
+        self.delivered(is_generation && self.reports == 0, self.is_withheld)
     }
 
     /// The units that are charged if the host fails now.
     pub(crate) fn so_far(&self) -> UnitCounts {
         if self.asked.identity.is_read() { UnitCounts::default() } else { self.delivered(true, true) }
-    }
-
-    fn is_unreported_generation(&self) -> bool {
-        self.asked.is_completion && self.is_streamed && self.is_success && self.reports == 0
     }
 
     /// Whether the price of the prompt is still unknown. vLLM says only at the end how much of it was cached.

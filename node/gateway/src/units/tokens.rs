@@ -37,6 +37,7 @@ const PLACES: [&[&str]; 7] = [
         "prompt_progress.cache",
         "timings.cache_n",
         "prompt_eval_cached_count",
+        "usage.prompt_cache_hit_tokens",
     ],
     &["usage.cache_read_input_tokens"],
     &["usage.cache_creation_input_tokens"],
@@ -153,7 +154,8 @@ impl TokenReports {
     }
 
     pub(super) fn generated(&self) -> Option<u64> {
-        self.totals().0[GENERATED]
+        let tokens = self.totals().0;
+        Some(tokens[GENERATED]? + reasoning_apart(tokens))
     }
 
     pub(super) fn has_prompt(&self) -> bool {
@@ -197,10 +199,7 @@ impl TokenReports {
             part_name: "cached_tokens",
             part: read.or(tokens[CACHED]),
         };
-        // Some servers leave reasoning out of the generated tokens, which only their total shows.
-        let counted = add(tokens[PROMPT], tokens[GENERATED]);
-        let is_reasoning_apart = tokens[TOTAL].is_some() && tokens[TOTAL] == add(counted, tokens[REASONING]);
-        let reasoning_apart = if is_reasoning_apart { tokens[REASONING].unwrap_or(0) } else { 0 };
+        let reasoning_apart = reasoning_apart(tokens);
         let generated = Quantity {
             names: ["completion_tokens", "output_tokens"],
             count: tokens[GENERATED],
@@ -209,8 +208,9 @@ impl TokenReports {
             part_name: "reasoning_tokens",
             part: tokens[REASONING],
         };
-        let mut total =
-            tokens[TOTAL].map(|total| total - reasoning_apart).or(add(prompt.count, generated.count));
+        let mut total = tokens[TOTAL]
+            .map(|total| total.saturating_sub(reasoning_apart))
+            .or(add(prompt.count, generated.count));
         for Quantity { mut names, count, omitted, undelivered, part_name, part } in [prompt, generated] {
             let omitted = (omitted > 0).then_some(omitted);
             total = add(total, omitted).map(|total| total.saturating_sub(undelivered));
@@ -246,6 +246,14 @@ pub(super) fn is_of_first_choice(report: &Value, choices: u64) -> bool {
     choices > 1 && first.is_some() && first == tokens_of(report)[GENERATED]
 }
 
+/// Some servers leave reasoning out of the generated tokens, which only their total or its size shows.
+fn reasoning_apart(tokens: Tokens) -> u64 {
+    let all = add(add(tokens[PROMPT], tokens[GENERATED]), tokens[REASONING]);
+    let is_larger = tokens[GENERATED].is_some() && tokens[REASONING] > tokens[GENERATED];
+    let is_apart = tokens[TOTAL].map_or(is_larger, |total| Some(total) == all);
+    if is_apart { tokens[REASONING].unwrap_or(0) } else { 0 }
+}
+
 fn tokens_of(report: &Value) -> Tokens {
     let mut tokens = PLACES.map(|places| places.iter().find_map(|place| count_at(report, place)));
     if tokens[PROMPT].is_none() {
@@ -254,7 +262,13 @@ fn tokens_of(report: &Value) -> Tokens {
     }
     // A proxy that translates Anthropic's format keeps its fields, and includes them in `prompt_tokens`.
     if count_at(report, "usage.prompt_tokens").is_some() {
+        tokens[CACHED] = tokens[CACHED].max(tokens[CACHE_READ]);
         tokens[CACHE_READ..=CACHE_WRITE].fill(None);
+    }
+    // SGLang has the parts beside their wholes. A function's own report may mean them apart, and then has no such total.
+    if tokens[TOTAL].is_some() && tokens[TOTAL] == add(tokens[PROMPT], tokens[GENERATED]) {
+        tokens[CACHED] = tokens[CACHED].or(count_at(report, "usage.cached_tokens"));
+        tokens[REASONING] = tokens[REASONING].or(count_at(report, "usage.reasoning_tokens"));
     }
     // While llama.cpp reads a prompt, it may still have the count of its previous request.
     if report.get("prompt_progress").is_some() {
