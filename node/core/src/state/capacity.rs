@@ -17,7 +17,8 @@ impl ClusterState {
     /// The most memory that an instance may take if it grows. A plan bills what is reserved, so that is all which its accounts get.
     pub fn memory_ceiling_mb(&self, instance: &crate::instances::Instance) -> u64 {
         let reserved = instance.resources.memory_mb;
-        if self.plans.of(&instance.owner, self.clock).0.as_str() != crate::plans::DEFAULT_PLAN {
+        let has_plan = self.plans.of(&instance.owner, self.clock).0.as_str() != crate::plans::DEFAULT_PLAN;
+        if has_plan || self.can_end_requests(&instance.owner) {
             return reserved;
         }
         let of_host = self.nodes.get(instance.node).map_or(0, |node| node.profile.capacity.memory_mb);
