@@ -23,6 +23,14 @@ const GIVEN_BACK_WITHIN: Duration = Duration::from_secs(2);
 /// A stream asks for this part of its cost on top, so that it need not ask for each event.
 const AHEAD_DIVISOR: u128 = 4;
 
+struct Excess {
+    /// By how much the cost exceeds the reservation.
+    excess: Decimal,
+    /// The cost of the units, and of those that a record would have. A prompt stays reserved until its price is known.
+    units: Decimal,
+    recordable: Decimal,
+}
+
 impl Tabs {
     /// Whether what was read last must wait for [`is_afforded`](Self::is_afforded) before it is passed on or recorded.
     #[inline]
@@ -33,7 +41,7 @@ impl Tabs {
     /// Whether what was read last may be passed on.
     pub(crate) async fn is_afforded(&self, tab: &Tab) -> bool {
         let _alone = tab.affording.lock().await;
-        if let Some((excess, units)) = self.excess(tab) {
+        if let Some(Excess { excess, units, recordable }) = self.excess(tab) {
             let wanted = if tab.has_begun() {
                 excess.plus(Decimal::from_trillionths(units.trillionths() / AHEAD_DIVISOR))
             } else {
@@ -41,7 +49,7 @@ impl Tabs {
             };
             if tab.has_begun() {
                 // The next record releases them, so that streams which pause together do not wait for each other.
-                tab.unless_ended().iter_mut().for_each(|state| state.funds.note_units(units));
+                tab.unless_ended().iter_mut().for_each(|state| state.funds.note_units(recordable));
             }
             let granted = self.claim_in_turn(tab, wanted).await;
             // As at an admission, any rest is enough.
@@ -60,13 +68,14 @@ impl Tabs {
         tab.tally().is_none_or(|tally| !tally.is_withheld())
     }
 
-    /// By how much the cost exceeds the reservation, and the cost of the units. `None` also if withholding would save nothing.
-    fn excess(&self, tab: &Tab) -> Option<(Decimal, Decimal)> {
+    /// `None` also if withholding would save nothing.
+    fn excess(&self, tab: &Tab) -> Option<Excess> {
         let cluster = self.control.state();
         if !cluster.can_end_requests(&tab.billing.account) {
             return None;
         }
         let (units, least) = tab.tally().map(|mut tally| (tally.charged(), tally.charged_if_withheld()))?;
+        let so_far = tab.units_so_far();
         let state = tab.unless_ended()?;
         let busy = Millis(tab.busy_ms(&state, Instant::now()));
         let cost_of = |units: &UnitCounts| -> Option<RunningCost> {
@@ -81,7 +90,10 @@ impl Tabs {
         };
         let cost = cost_of(&units)?;
         let excess = cost.invocation.plus(cost.time).plus(cost.units).minus(state.funds.granted());
-        (!excess.is_zero() && cost_of(&least)?.units < cost.units).then_some((excess, cost.units))
+        if excess.is_zero() || cost_of(&least)?.units >= cost.units {
+            return None;
+        }
+        Some(Excess { excess, units: cost.units, recordable: cost_of(&so_far)?.units.min(cost.units) })
     }
 
     async fn claim(&self, tab: &Tab, wanted: Decimal) -> Decimal {
