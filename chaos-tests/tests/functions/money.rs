@@ -268,8 +268,7 @@ async fn fast_streams_after_a_small_request_do_not_overdraw() {
     };
     assert_eq!(join_all((0..10).map(|at| pages(at, 20))).await, [20; 10], "there is enough for all of them");
     let received: u64 = join_all((0..20).map(|at| pages(at, 300))).await.iter().sum();
-    // Streams that pause together near the end of a balance may all be cut, and what they leave is not charged.
-    assert!((20..=1400).contains(&received), "{received} pages for the rest of 799");
+    assert!((400..=1400).contains(&received), "{received} pages for the rest of 799");
     // A cut may fall between the two newlines that end an event.
     let delivered = 201 + received - 2..=201 + received;
     shop.await_usage(&format!("{delivered:?} pages are charged"), |usage| {
