@@ -171,6 +171,7 @@ fn place_within<'d>(all: &[Data<'_, 'd>], data: &Data<'_, 'd>) -> Option<(Source
 
 /// Whether another service binds a directory above it.
 fn is_inside(data: &Data<'_, '_>, outer: &Data<'_, '_>) -> bool {
-    let (Source::Bound(inner), Source::Bound(above)) = (data.source, outer.source) else { return false };
+    let Source::Bound(inner) = data.source else { return false };
+    let Source::Bound(above) = outer.source else { return false };
     data.service.name != outer.service.name && inner != above && Path::new(inner).starts_with(above)
 }
